@@ -16,7 +16,8 @@ use crate::tasks::resource::status_of;
 /// Most paths in one request, which has 16 KiB.
 const PATHS_MAX: usize = 16;
 
-/// Refuses if somebody uses one of these copies of snapshots, each with its node.
+/// Refuses if a guest or process uses one of these snapshots. A snapshot has a copy on each host; each item is the name
+/// of a host and the copy there.
 pub(crate) fn check_snapshots<'a>(
     context: &Context,
     copies: impl IntoIterator<Item = &'a (String, SnapshotInfo)>,
@@ -37,7 +38,8 @@ pub(crate) fn check_replicas(
 ) -> Result<(), ErrorReport> {
     let what = format!("the content of {resource} is not replaced");
     for node in nodes {
-        // This host is asked only afterwards, since a peer that has just died shows as connected for a moment.
+        // A peer that does not answer is skipped if it is disconnected. The local status is read only after the failed
+        // request, since a peer that has just died still shows as connected for a moment.
         let is_away =
             || *node != nodes[0] && is_peer_away(status_of(&context.here(), resource).ok());
         let status = match status_of(&context.at(node), resource) {

@@ -1,7 +1,8 @@
 //! Keeps encrypted data from being copied to a place where they would be in clear text.
 //!
-//! A guest's image is on LUKS, and the peer has an ordinary directory at the same path. Nothing would fail, so each
-//! command that copies a disk asks here first. Only `--yes-decrypt` accepts such a copy.
+//! Suppose that a guest's image is on LUKS, and the peer has an ordinary directory at the same path. The copy would
+//! succeed and silently store the data unencrypted. So each command that copies a disk calls [`check_stays_encrypted`]
+//! first, unless `--yes-decrypt` is given.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -15,13 +16,15 @@ use crate::context::Context;
 /// What encrypts the source of a copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Cipher {
-    /// QEMU, with a key of the guest. It copies what the guest sees.
+    /// QEMU encrypts the image, with a key from the guest's definition. A copy gets the decrypted data that the guest
+    /// sees, so it loses this encryption wherever it is stored.
     Qemu,
     DmCrypt,
 }
 
 impl Cipher {
-    /// dm-crypt, if the kernel shows it. Most filesystems that name no device have none.
+    /// `DmCrypt` if the source is known to be on dm-crypt. An unknown source (`None`) counts as unencrypted: that is
+    /// typically a filesystem without a block device, which has no dm-crypt below it.
     pub(crate) fn if_seen(is_encrypted: Option<bool>) -> Option<Self> {
         (is_encrypted == Some(true)).then_some(Self::DmCrypt)
     }
@@ -46,7 +49,7 @@ impl Location {
         Self { node, path }
     }
 
-    /// `None` if the kernel does not say, or the host does not.
+    /// Whether this location is on dm-crypt. `None` if the kernel does not show that, or the host does not answer.
     pub(crate) fn is_encrypted(&self, context: &Context) -> Option<bool> {
         let Some(node) = &self.node else {
             return disk_encryption::of_place(&self.path);
@@ -74,6 +77,8 @@ enum Exposure {
     UnknownTarget(Location),
 }
 
+/// The first reason why a copy would lose its encryption. Each target comes with whether it is on dm-crypt, if that is
+/// known.
 fn exposure(
     cipher: Cipher,
     targets: impl IntoIterator<Item = (Option<bool>, Location)>,

@@ -38,7 +38,8 @@ use crate::context::{Context, Failure};
 /// Whether a goal is reached. An error means that this is unknown.
 type Holds = Result<bool, Failure>;
 
-/// The worker's part of [`Job::CheckGoal`](twinblk_api::Job::CheckGoal).
+/// Runs in the worker process for a [`Job::CheckGoal`](twinblk_api::Job::CheckGoal). Prints `Reply::Done` if the goal
+/// of `task` is reached, and nothing otherwise.
 pub(super) fn check(context: &Context, task: &TaskRecord) -> Result<u8, Failure> {
     let words = std::iter::once("twinadm").chain(task.command.iter().map(String::as_str));
     let line = cli::help::parse_as::<CommandLine>(&Vec::from_iter(words.map(OsString::from)));
@@ -91,6 +92,7 @@ impl Goal<'_> {
             },
             Command::Remove(_) => self.is_removed(),
             Command::UndoResync(_) => {
+                // The last change that `undo-resync` makes to the restored replica is to mark it as outdated.
                 let status = self.hosts.status_on(&self.task.node, self.name)?;
                 let disk = status.volumes.first().and_then(|volume| volume.disk);
                 Ok(disk == Some(DiskState::Outdated))
@@ -103,6 +105,7 @@ impl Goal<'_> {
             Command::Set(keys) => self.dry_run_finds_no_work(|dry| set::set(dry, keys)),
             Command::Apply(files) => self.dry_run_finds_no_work(|dry| apply::apply(dry, files)),
             Command::Node(NodeSubcommand::Replace(_)) => self.is_node_replaced(),
+            // The rolling restart is complete if every daemon has started since the task began.
             Command::Reexec(_) => Ok(self.hosts.config.nodes.iter().all(|node| {
                 let began = std::time::Duration::from_millis(self.task.started_unix_millis);
                 let daemon = client::send(context, Some(&node.name), rpc::version());
@@ -127,6 +130,7 @@ impl Goal<'_> {
                 }
                 let now = self.mirrored()?;
                 self.on_both(|node| {
+                    // The release is complete once neither daemon manages the guest, and no volume has a user.
                     let is_unused = |id| now.users_of(node, id).is_ok_and(|users| users.is_empty());
                     Ok(self.hosts.status_on(node, self.name)?.guest.is_none()
                         && now.resource.row().disk_ids().all(is_unused))
@@ -251,7 +255,8 @@ impl Goal<'_> {
         Ok(is_whole && volumes.iter().all(|volume| !volume.integrity))
     }
 
-    /// Whether the new node has its votes and replicas, and could take over.
+    /// Whether the new node, which the task's `subject` names, answers and is a full member: all replicas are in sync,
+    /// no node lacks its vote, each Primary's guest state has been copied to its peer, and nothing blocks a takeover.
     fn is_node_replaced(&self) -> Holds {
         let context = self.hosts.context;
         client::orders::snapshot(&context.at(&self.task.subject), None)?;
@@ -354,6 +359,7 @@ impl Goal<'_> {
         self.task.node == self.hosts.here
     }
 
+    /// Reads the resource from the files and both daemons. Fails unless it is served with both replicas in sync.
     fn mirrored(&self) -> Result<Mirrored, Failure> {
         Mirrored::read(self.hosts.context, self.name, "the task is not finished")
     }

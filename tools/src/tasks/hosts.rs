@@ -2,7 +2,8 @@
 //!
 //! Such a command calls the libvirt of this host directly, and reaches everything on the peer through the daemons.
 //!
-//! A worker, which carries out one host's part of a command, needs only [`worker_config`].
+//! A *worker* is a twinadm process that a daemon starts to carry out its host's part of a command. It needs only
+//! [`worker_config`]. [`ask`] sends a request to either daemon.
 
 use replicator::types::NodeId;
 use twinblk_api::{ErrorReport, GuestPart, GuestStateStep, ResourceStatus};
@@ -41,7 +42,8 @@ pub(super) fn ask<R>(context: &Context, node: &str, request: Rpc<R>) -> Result<R
 }
 
 impl<'a> Hosts<'a> {
-    /// Refuses `verb` on the arbitrator, and for another `--node`.
+    /// Loads the configuration, and identifies this host. Refuses on the arbitrator, the third voter that has no data,
+    /// and if `--node` names another host. `verb` is the command's name for the error message.
     pub(super) fn find(context: &'a Context, verb: &str) -> Result<Self, Failure> {
         let config = context.load_config()?.config;
         let here = local::node_name(context, verb)?;

@@ -60,7 +60,7 @@ enum Unrenamable {
     Needed(String),
 }
 
-/// Records disks that the guest is about to leave.
+/// Adds the disks that the guest is about to leave to the task's record, each as its target and its path.
 pub(super) fn note(
     task: &Task,
     disks: impl IntoIterator<Item = (String, Option<PathBuf>)>,
@@ -108,6 +108,7 @@ pub(super) fn retire(
         if !is_switched(&target) {
             continue;
         }
+        // `None`: nothing is left to rename. `Some(Err(_))`: the disk keeps its name for good.
         let renamed = match &path {
             // An interrupted command, or the administrator, has renamed it.
             Some(path) if !path.try_exists().map_err(|error| failed(path, &error))? => None,
@@ -226,7 +227,8 @@ fn rename_volume(volume: &lvm::Volume) -> Result<PathBuf, ErrorReport> {
     Ok(format!("/dev/{new}").into())
 }
 
-/// Renames the file behind any links, so that those fail, too. It stays in its directory, where its backing file is.
+/// Renames the file that `path` resolves to, so that symbolic links to it stop working too. The file stays in its
+/// directory, since it may name its backing file by a relative path.
 fn rename_file(path: &Path) -> Result<Result<PathBuf, Unrenamable>, ErrorReport> {
     let file = path.canonicalize().map_err(|error| failed(path, &error))?;
     if !file.is_file() {

@@ -30,6 +30,7 @@ pub(super) fn check(
                 target: target.clone(),
                 may_write: !context.dry_run,
             };
+            // `Ok(Reply::Error)` is the host's answer that it cannot write. `Err` means that it gave no answer.
             let (id, what, cause) = match ask_backup_storage(context, node, query) {
                 Ok(Reply::Error(cause)) => (Code::BackupTargetRefused, "cannot write", cause),
                 Ok(_) => continue,
@@ -60,7 +61,11 @@ pub(super) fn check(
     Ok(())
 }
 
-/// The targets of the tables whose schedule or place depends on a `changed` key. The keys have the names of `adjust`.
+/// The backup targets whose schedule, directory or mount point depends on a `changed` key.
+///
+/// A resource's `backup` table inherits each key that it omits from the cluster's `[backup]` table. `changed` names the
+/// keys as `twinadm adjust` prints them: `backup.KEY` for the cluster, `NAME.backup.KEY` for a resource, and `resource
+/// NAME` for a resource as a whole.
 fn changed_targets(config: &Config, changed: &[String]) -> BTreeSet<BackupTarget> {
     const KEYS: [&str; 3] = ["backup.directory", "backup.mount-point", "backup.schedule"];
     let is_changed = |key: &str| changed.iter().any(|changed| changed == key);

@@ -99,7 +99,8 @@ pub(super) fn still_paused<'a>(before: &Status, after: &'a Status) -> Option<&'a
         .find(|problem| problem.is(Code::GuestAwaitsDisks) && !is_old(problem))
 }
 
-/// A guest without a process looks as if it were about to start until the hypervisor has said how it ended.
+/// Whether the guest's fate is still open: it is frozen, or it has no process and seems about to start. A guest whose
+/// process has ended looks like the latter until the hypervisor has said how it ended.
 fn is_in_transit(guest: &GuestStatus) -> bool {
     use GuestPhase::{Frozen, Starting, WaitingForDisk, WaitingForFence};
     match guest.phase() {
@@ -108,7 +109,8 @@ fn is_in_transit(guest: &GuestStatus) -> bool {
     }
 }
 
-/// The resources that the node still serves, before and now, whose guests should still be there.
+/// The resources that had a guest process before the restart, and that the node still serves. Each pair has the
+/// resource's status before and after the restart.
 fn kept_guests<'a>(
     before: &'a Status,
     after: &'a Status,
@@ -118,12 +120,14 @@ fn kept_guests<'a>(
         .filter(|(was, now)| process(was).is_some() && is_primary(now))
 }
 
-/// The process of the resource's guest, unless that is about to end anyway.
+/// The process id of the resource's guest, if the guest runs or is paused. `None` in any other phase, such as a
+/// shutdown or a migration, in which the process may end without any restart.
 fn process(resource: &ResourceStatus) -> Option<i32> {
     use GuestPhase::{Paused, PausedIo, Running, Unguarded, Unmirrored};
     let guest = resource.guest.as_ref()?;
     let stays = matches!(
         guest.phase(),
+        // `Unguarded` and `Unmirrored` guests run too, although they lack a part of their protection.
         Running | Unguarded | Unmirrored | Paused | PausedIo
     );
     guest.pid.filter(|_| stays)

@@ -76,6 +76,8 @@ impl ConfigFile {
                 document.get("resource")?.get(resource)?;
                 Some((source_index, document))
             });
+        // `usable` leaves out invalid files of `resources.d`. If one of them defines the resource, its first error is
+        // reported below.
         let original = usable.checked.config.resource(resource).cloned();
         let Some(((source_index, document), original)) = found.zip(original) else {
             return Err(match usable.refusal_of(resource) {
@@ -293,7 +295,7 @@ fn is_table_of(header: &str, name: &str) -> bool {
     })
 }
 
-/// The `id` of each volume, in the order of the file.
+/// The `id` of each volume, in the order of the file; 0 for a volume without one.
 pub(super) fn ids(volumes: &Item) -> impl Iterator<Item = i64> {
     let each = (0_usize..).map_while(|at| volumes.get(at));
     each.map(|volume| volume.get("id").and_then(Item::as_integer).unwrap_or(0))

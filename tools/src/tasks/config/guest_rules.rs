@@ -10,7 +10,7 @@ use twinblk_host::config::{Config, ResourceConfig};
 use super::edit::{ConfigFile, Table};
 use crate::context::Context;
 
-/// The resources whose rules name one of `guests`.
+/// The resources whose `after` or `apart-from` rule names one of `guests`.
 pub(crate) fn naming<'a>(config: &'a Config, guests: &[&str]) -> Vec<&'a ResourceConfig> {
     let names_one = |resource: &&ResourceConfig| {
         let mut named = resource
@@ -22,7 +22,8 @@ pub(crate) fn naming<'a>(config: &'a Config, guests: &[&str]) -> Vec<&'a Resourc
     config.resources.iter().filter(names_one).collect()
 }
 
-/// Replaces or removes `old` in the rules of `resource`, in this host's file.
+/// Replaces the guest name `old` by `new` in the rules of `resource`, or removes it if `new` is `None`. This edits only
+/// the local file; the caller distributes it to the other nodes.
 pub(crate) fn replace(
     context: &Context,
     resource: &ResourceConfig,
@@ -32,6 +33,7 @@ pub(crate) fn replace(
     let Some(own) = &resource.guest else {
         return Ok(());
     };
+    // `resource.guest` also describes a service (a program that fails over), whose table has another name in the file.
     let table = match own.service {
         Some(_) => Table::Service(&resource.name),
         None => Table::Guest(&resource.name),

@@ -22,17 +22,17 @@ use crate::context::{Context, Failure};
 use crate::tasks::resource::{find, is_in_sync, served_on};
 use crate::tasks::task::{self, Intent};
 
-/// How often the user hears what is awaited.
+/// The interval between the messages that say what the command is waiting for.
 const NOTICE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// How long a restarted host is watched: its self-check takes 2 s to begin.
+/// How long a restarted host is watched for new alarms. Its daemon's periodic self-check takes 2 s to begin.
 const WATCH_TIME: Duration = Duration::from_secs(3);
 
 /// How long the first of the two hosts is watched. This is longer, since a ping needs 6 s to count as lost.
 const WATCH_TIME_FIRST: Duration = Duration::from_secs(8);
 
-/// Warnings about a host's setup, which no program causes. If one appears with another version, that version checks
-/// more, and to stop for it would only leave the cluster with two versions.
+/// Warnings about a host's setup, which the daemon detects but does not cause. If one appears during an upgrade, the
+/// new version merely checks more. Stopping the upgrade for it would leave the cluster with two versions.
 const SETUP_WARNINGS: [Code; 8] = [
     Code::QemuLosesDisks,
     Code::CacheNotFlushed,
@@ -48,7 +48,8 @@ const SETUP_WARNINGS: [Code; 8] = [
 /// Warnings about how a guest was started. No restart causes them, but the peer may learn of them during one.
 const GUEST_START_WARNINGS: [Code; 2] = [Code::GuestGetsErrors, Code::GuestUnprotected];
 
-/// Warnings about a path, which has only one end until the last node has been restarted with its new addresses.
+/// Warnings about a network path between two nodes. They are expected until the last restart: after a change of
+/// addresses, a new path works only once the daemons at both of its ends have been restarted.
 const PATH_WARNINGS: [Code; 2] = [Code::PathAway, Code::PathUnreliable];
 
 /// Why the next daemon must not be restarted.
@@ -114,7 +115,7 @@ pub(crate) fn reexec_all(context: &Context) -> Result<u8, Failure> {
     context.record(&json!({ "restarted": restart(context, |_| true)? }))
 }
 
-/// What [`restart`] would do.
+/// The lines that a dry run prints for [`restart`].
 pub(crate) fn plan(
     context: &Context,
     is_wanted: impl Fn(&str) -> bool,
@@ -128,7 +129,8 @@ pub(crate) fn plan(
     })
 }
 
-/// Restarts the wanted nodes while no other task runs, and stops at the first trouble.
+/// Restarts the daemon of each node whose name `is_wanted` accepts, and stops at the first failure or
+/// [`RestartBlocker`]. It runs as a task, a command that the daemons record, so that no other task runs meanwhile.
 pub(crate) fn restart(
     context: &Context,
     is_wanted: impl Fn(&str) -> bool,
@@ -341,6 +343,7 @@ fn find_blocker(before: &[Status], now: &[Status]) -> Option<RestartBlocker> {
         }) else {
             return Some(RestartBlocker::NotInSync(name));
         };
+        // Only a guest that ran at the beginning is compared. Otherwise `?` yields "no blocker" for this resource.
         let (ran, guest) = (
             was.guest
                 .as_ref()

@@ -17,7 +17,8 @@ pub(crate) fn copied(
         .collect()
 }
 
-/// Passes the sums of [`copied`] to `is_pending` until that returns false, or a job is gone. Fails if the copy stalls.
+/// Polls the block jobs of the disks `targets`, and passes their summed bytes done and in total to `is_pending`.
+/// Returns when that answers false, or a job is gone. Fails if the copy stalls.
 pub(crate) fn follow(
     domain: &Domain,
     targets: &[String],
@@ -51,6 +52,7 @@ pub(crate) enum Mirrors {
 
 impl Mirrors {
     pub(crate) fn between(earlier_xml: &str, present_xml: &str) -> Self {
+        // For each `<mirror>` in the XML, whether it is pivoting; `None` if the XML does not parse.
         let pivots = |xml: &str| {
             let document = roxmltree::Document::parse(xml).ok()?;
             let mirrors = document
@@ -61,6 +63,7 @@ impl Mirrors {
             Some(pivots)
         };
         match (pivots(earlier_xml), pivots(present_xml)) {
+            // Unreadable XML cannot rule out a pivot, so it gets the answer that keeps the guest paused.
             (None, _) | (_, None) => Self::Pivoting,
             (_, Some(present)) if present.contains(&true) => Self::Pivoting,
             (earlier, present) if earlier == present => Self::Unchanged,

@@ -24,6 +24,7 @@ pub(crate) fn defined_with_export(
     let socket = format!("/{name}.sock");
     let has_export = |text: &str| match sources(text) {
         Ok(sources) => sources.iter().any(|source| is_export_of(source, name)),
+        // XML that cannot be parsed is searched as text, so that a user of the export is not overlooked.
         Err(_) => text.contains(&format!("'{name}'")) || text.contains(&socket),
     };
     let mut all = definitions(&libvirt, &[Xml::Next, Xml::Live])?.into_iter();
@@ -62,7 +63,8 @@ pub(crate) fn is_export_of(source: &Source, resource: &str) -> bool {
     }
 }
 
-/// Refuses a disk beneath a guest's snapshot: it has not changed since the snapshot, and the guest writes elsewhere.
+/// Refuses a disk that is the backing file of a guest's external snapshot. The guest writes to the overlay, so the disk
+/// has only the data from before the snapshot.
 pub(crate) fn check_no_snapshot(libvirt: &Libvirt, disk: &Path) -> Result<(), ErrorReport> {
     for Defined { domain, xml, .. } in definitions(libvirt, &[Xml::Next, Xml::Live])? {
         let paths = libvirt.paths_of(&sources(&xml).unwrap_or_default())?;

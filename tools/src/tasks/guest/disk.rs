@@ -212,6 +212,7 @@ impl<'a> LibvirtDisk<'a> {
         let is_settled = |xml: &String| !disk_with(xml, target).unwrap_or("").contains("<mirror");
         let settled = domain.xml(Xml::Live).ok().filter(is_settled);
         match settled.map(|xml| behind(&xml, target)) {
+            // The disk has other storage than before, so the pivot has happened.
             Some(now) if now.is_some() && now != self.behind() => Ok(()),
             Some(_) => Err(report.next(if_incomplete)),
             None => {
@@ -248,7 +249,8 @@ impl<'a> LibvirtDisk<'a> {
         self.define_fitted(context, &new)
     }
 
-    /// Defines the XML `new`. If the disk is a volume now, it is first fitted to its replication.
+    /// Defines the XML `new`. If the disk is a replicated volume now, it first gets the queue length and cache mode
+    /// that suit the replication link and the replicas' disks.
     fn define_fitted(&self, context: &Context, new: &str) -> Result<(), ErrorReport> {
         let target = &self.disk.target;
         let Some(Behind::Export(export, _)) = behind(new, target) else {
@@ -275,7 +277,7 @@ impl<'a> LibvirtDisk<'a> {
     }
 }
 
-/// The related commands for the same disk, as they are typed.
+/// The complete command lines of the four commands for one disk, for use in advice.
 pub(crate) struct RelatedCommands {
     pub(crate) bind: String,
     pub(crate) unbind: String,
@@ -299,7 +301,8 @@ impl RelatedCommands {
     }
 }
 
-/// `xml` with a copy behind the disk `target`. A copy has what the guest sees, so it is not encrypted.
+/// `xml` with `backing`, the destination of a block copy, as the storage of the disk `target`. The disk loses its
+/// `<encryption>`, since QEMU writes the decrypted data to the copy.
 pub(crate) fn with_copy(xml: &str, target: &str, backing: &Backing) -> Result<String, ErrorReport> {
     existing(with_storage(xml, target, backing).and_then(|new| without_encryption(&new, target)))
 }

@@ -114,7 +114,7 @@ impl Endpoint {
         }
     }
 
-    /// The element of a new disk.
+    /// The `<disk>` element of a new disk with the name `target` in the guest, such as `vda` or `sda`.
     pub(crate) fn disk(&self, target: &str) -> String {
         let bus = match target.starts_with("sd") {
             true => "scsi",
@@ -133,7 +133,10 @@ impl Endpoint {
         )
     }
 
-    /// The options with which `virt-install` makes such a disk, quoted for a shell.
+    /// The options with which `virt-install` creates a disk on this endpoint, quoted for a shell.
+    ///
+    /// libvirt has no cache attribute for a vhost-user disk. So the daemon serves each volume on several sockets, one
+    /// for each kind of virtual device ([`SocketKind`]), and a suffix of the socket's path selects the `cache` mode.
     pub(crate) fn virt_install(&self, cache: CacheMode) -> String {
         let (Self::Nbd { socket, .. } | Self::VhostUser(socket)) = self;
         // virt-install splits at commas, and takes quotes and backslashes like a shell.

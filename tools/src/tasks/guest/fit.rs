@@ -6,6 +6,11 @@
 //! choice. Only the definition for the guest's next start is edited.
 //!
 //! Invariant: a volume keeps write-through unless `--cache` asks otherwise, since its guest may be set up not to flush.
+//!
+//! The *link* is the network connection between the two hosts; its rate and round trip decide how short a queue can be.
+//! A *target* is a disk's name in the guest, such as `vda`. libvirt has no attributes for the cache mode and the
+//! request size of a vhost-user disk. So the daemon serves each volume on several sockets, and the disk's socket path
+//! selects both.
 
 use twinblk_api::ErrorReport;
 use twinblk_api::text::quoted;
@@ -22,12 +27,14 @@ use crate::context::Context;
 
 /// The inputs for fitting the disks of one resource.
 pub(crate) struct DiskPolicy {
-    /// `None` is like `Auto`, but leaves a short queue as it is.
+    /// `--queue`. `None` is like `Auto`, but leaves a queue that is short already as it is.
     queue: Option<QueueChoice>,
+    /// `None` if the link's rate is unknown.
     link: Option<Link>,
     /// The mode that the disks get; `None` if they keep theirs.
     pub(crate) cache: Option<CacheMode>,
-    /// Both hosts can serve a write-through disk over vhost-user.
+    /// Whether both daemons are known to have the vhost-user sockets for write-through disks, which older versions
+    /// lack.
     has_all_sockets: bool,
 }
 
@@ -37,7 +44,7 @@ pub(crate) struct Fitted {
     pub(crate) xml: String,
     /// The disks that have got a short queue.
     shortened: Vec<String>,
-    /// The disks that should have one, and cannot.
+    /// The disks that should have a short queue but cannot, each with the reason.
     skipped: Vec<(String, QueueObstacle)>,
     /// The disks that have got another cache mode.
     pub(crate) recached: Vec<(String, CacheMode)>,
@@ -64,7 +71,8 @@ impl DiskPolicy {
         }
     }
 
-    /// For disks that have just become volumes of `resource`.
+    /// The automatic policy for disks that have just become volumes of `resource`. It may turn write-through on, but
+    /// never off (see the invariant).
     pub(crate) fn for_new_volumes(replication: &Replication, resource: &str) -> Self {
         let mut policy = Self::chosen(replication, resource, None, Some(CacheChoice::Auto));
         policy.cache.take_if(|mode| *mode == CacheMode::WriteBack);
@@ -93,6 +101,8 @@ impl DiskPolicy {
         fitted
     }
 
+    /// Gives the disk the policy's cache mode, or else the one that it had `before`. A vhost-user disk becomes
+    /// write-through only if both hosts have the socket for that, since the guest must be able to start on either.
     fn fit_cache(&self, fitted: &mut Fitted, before: &str, target: &str) {
         let Some(mut mode) = cache_of(&fitted.xml, target) else {
             return;
@@ -111,8 +121,14 @@ impl DiskPolicy {
         (fitted.recached).extend((mode != old).then(|| (target.to_owned(), mode)));
     }
 
+    /// Sets the queue length of one disk, and records in `fitted` whether it was shortened, or why it could not be.
+    ///
+    /// `--queue long` and `--queue short` are obeyed even if the definition advises against a short queue (the
+    /// `obstacle`). `--queue auto` recomputes a short queue for the present link. A queue without a setting is fitted
+    /// if the link is known, or if it was short `before`. Any other queue stays as it is.
     fn fit_queue(&self, fitted: &mut Fitted, before: &str, target: &str, targets: &[String]) {
         let xml = &fitted.xml;
+        // `None` means that the disk's bus has no queue setting.
         let now = queue_of(xml, target);
         let was_short = queue_of(before, target).is_some_and(Queue::is_shortened);
         let obstacle = queue_obstacle(xml, target, targets);
@@ -142,6 +158,8 @@ impl DiskPolicy {
                 }
             }
             (obstacle, _) => {
+                // If the edit itself has failed on a bus that has a queue setting, the path of the vhost-user socket
+                // for a short queue would be too long.
                 let obstacle = obstacle
                     .or(now.map(|_| QueueObstacle::SocketPath))
                     .unwrap_or(QueueObstacle::Bus);
@@ -150,7 +168,8 @@ impl DiskPolicy {
         }
     }
 
-    /// Refuses to end write-through unasked, and `--queue short` if none of the `targets` can have it.
+    /// Refuses a result in which a disk has lost write-through although the policy did not ask for that. Also refuses
+    /// `--queue short` if none of the `targets` can have a short queue.
     pub(crate) fn check(&self, fitted: &Fitted, targets: &[String]) -> Result<(), ErrorReport> {
         let mut changes = fitted.recached.iter();
         if let Some((target, _)) = changes.find(|(_, mode)| Some(*mode) != self.cache) {
@@ -171,6 +190,7 @@ impl DiskPolicy {
     /// Says what was chosen and why, and how to choose otherwise.
     pub(crate) fn lines(&self, fitted: &Fitted) -> Vec<String> {
         let domain = Inventory::of(&fitted.xml).unwrap_or_default().name;
+        // The XML has no domain name if it consists of bare `<disk>` elements, which are printed for the user.
         let (subject, when, undo) = match domain.as_str() {
             "" => (String::new(), "", "add".to_owned()),
             name => (
@@ -195,7 +215,8 @@ impl DiskPolicy {
                 fitted.shortened.join(", "),
                 link.unwrap_or_default()
             ));
-            // A disk without its domain counts as one of Linux.
+            // A guest with an unknown operating system may be OpenBSD, and so gets a somewhat longer queue.
+            // `fitting_queue` assumes Linux for a bare `<disk>` element, which shows whether Linux would get less.
             let is_cautious = |target: &String| {
                 let alone = disk_with(&fitted.xml, target).unwrap_or_default();
                 fitting_queue(alone, target, self.link) == Some(Queue::SHORTEST)

@@ -1,4 +1,5 @@
-//! Decides the image format of a disk whose source is exchanged without a copy.
+//! Decides the image format of a guest's disk when `guest bind` or `guest unbind` points it to other storage without
+//! copying it.
 //!
 //! The format comes from the definition, never from the data: a guest can write any header to a raw disk. The data only
 //! decide whether the exchange is refused.
@@ -38,7 +39,8 @@ pub(crate) struct NewSource<'a> {
     pub(crate) resource: Option<&'a str>,
 }
 
-/// The format with which the guest opens `new`: the one that it uses now, unless it leaves a snapshot on top of `new`.
+/// The format with which the guest opens `new`. This is the disk's present format, unless the disk is an overlay with
+/// `new` in its backing chain. The guest then leaves the overlay, and needs the format of that backing file.
 ///
 /// # Errors
 /// If `new` holds another format, or the old source has settings that a new one would lack.
@@ -55,6 +57,7 @@ pub(crate) fn format_of(
             format!("its <source> has <{element}>, without which the guest would see other data");
         return Err(unfit(&what, &why).next(format!("change the source by hand: {edit}")));
     }
+    // Look for `new` in the backing chain that the definition lists.
     let mut as_layer = None;
     for layer in &disk.beneath {
         let Some(source) = &layer.source else {
@@ -69,6 +72,7 @@ pub(crate) fn format_of(
     }
     let format = match as_layer {
         Some(layer) => &layer.format,
+        // Only the overlay's own header names `new` as a backing file, so the definition has no format for it.
         None if found.path().is_some_and(|top| lies_on(&top, new.data)) => "raw",
         None => &disk.top.format,
     };
@@ -79,6 +83,7 @@ pub(crate) fn format_of(
             new.data.display()
         ));
     }
+    // From here on, `held` is `Some` only for a mismatch that `--yes` has not accepted.
     let held = held.filter(|held| *held != format && !context.yes);
     let Some(held) = held else {
         if format != disk.top.format {

@@ -17,8 +17,10 @@ use crate::client;
 use crate::context::Context;
 use crate::tasks::resource::find;
 
+/// The facts about the replication link and the replicas of both hosts.
 pub(crate) struct Replication {
-    /// `None` if its rate is unknown. An unknown round trip counts as that of a direct cable.
+    /// The network link between the hosts; `None` if its rate is unknown. An unknown round trip counts as zero, as on a
+    /// direct cable.
     pub(crate) link: Option<Link>,
     /// The round trip of `link` was measured.
     pub(super) has_round_trip: bool,
@@ -32,12 +34,13 @@ impl Replication {
         let ask =
             |at: Context| client::query_within(&at, Duration::ZERO, rpc::status(resource)).ok();
         let own = ask(context.here());
-        // A peer that is away would cost a timeout.
+        // Only a connected peer is asked, since a request to an unreachable one would wait for its timeout.
         let resources = own.iter().flat_map(|status| &status.resources);
         let mut peers = resources.flat_map(|resource| &resource.peers);
         let peer = peers.find(|peer| peer.connection == ConnectionState::Connected);
         let peers_status = peer.and_then(|peer| ask(context.at(&peer.node)));
         let round_trip = own.as_ref().and_then(|own| round_trip(config, own));
+        // Of the two hosts' first addresses, only this host's belongs to a local interface.
         let interface = |id| interface_with(config.node(id)?.addresses.first()?.ip());
         let interface = [NodeId::A, NodeId::B].into_iter().find_map(interface);
         let rate = interface.and_then(|name| megabits_per_second(&name));
@@ -51,14 +54,16 @@ impl Replication {
         }
     }
 
-    /// The mode that suits the disks of a guest of `resource`.
+    /// The faster cache mode for a guest of `resource`: write-through if the protocol is C and neither replica has a
+    /// write cache, and otherwise write-back. `None` if that depends on an unknown fact.
     pub(crate) fn suitable_cache(&self, resource: &str) -> Option<CacheMode> {
         let own = find(self.statuses[0].as_ref()?, resource)?;
         suitable_cache(own.protocol, self.replicas(resource))
     }
 
-    /// Whether both daemons are known to have sockets for write-through disks. Version 0.5.0 has none, and does not
-    /// tell the mode of its replica.
+    /// Whether both daemons are known to serve write-through disks over vhost-user, which takes a separate socket for
+    /// each volume. Version 0.5.0 lacks those sockets, and also does not report its replica's cache mode. So a reported
+    /// mode proves that a daemon has them.
     pub(super) fn has_all_sockets(&self, resource: &str) -> bool {
         self.replicas(resource).iter().all(Option::is_some)
     }

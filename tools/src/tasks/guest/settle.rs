@@ -23,7 +23,8 @@ use twinblk_policy::guests::condition::{Action, Condition, END_TIMEOUT, Treatmen
 use crate::client;
 use crate::context::Context;
 
-/// Returns when `action` can go on. The guest is neither resumed nor woken. A dry run does not wait.
+/// Returns when the guest is in a state in which `action`, the calling command, can work on its disks. The guest is
+/// neither resumed nor woken. A dry run does not wait.
 pub(crate) fn settle(
     context: &Context,
     libvirt: &Libvirt,
@@ -126,7 +127,7 @@ fn is_unconnected(export: &Export, resources: &[ResourceStatus]) -> bool {
 }
 
 /// Makes QEMU read from each disconnected NBD disk that has no reconnect delay, until the daemon reports a client for
-/// it.
+/// it. QEMU reconnects such a disk only at its next request, which an idle guest may never send.
 fn reconnect(context: &Context, libvirt: &Libvirt, domain: &str) -> Result<(), ErrorReport> {
     let refusal = |why: String| {
         let what = format!("{domain} has lost the connection to a disk");

@@ -113,8 +113,8 @@ pub(crate) fn check_copy(found: &LibvirtDisk<'_>) -> Result<(), ErrorReport> {
     )))
 }
 
-/// Refuses to unset `vhost-user` while a guest may need the sockets: without the key, QEMU's group may lose access to
-/// them.
+/// Refuses to unset the resource's configuration key `vhost-user` while a guest may need the vhost-user sockets.
+/// Without the key, QEMU's group may lose access to them.
 pub(crate) fn check_unused(
     context: &Context,
     config: &Config,

@@ -32,7 +32,8 @@ use crate::tasks::replica::create_md::{
 };
 use crate::tasks::replica::ownership::{NewOwner, Overwrite, RecordedDisks, check};
 
-/// The name of the first resource with a guest for which `is_wanted(resource, domain)` holds.
+/// The name of the first resource with a guest for which `is_wanted(resource, domain)` holds. Such a guest is managed:
+/// twinblk starts it wherever the resource is served.
 ///
 /// The local files are searched first, and then the configuration that each daemon has in force, since the two may
 /// differ. An unreachable node is skipped.
@@ -157,7 +158,9 @@ fn used_twice(found: &LibvirtDisk<'_>, place: &str) -> ErrorReport {
     Code::DiskOfOthers.error(what, why).next(list)
 }
 
-/// Refuses a resource that is not served here, is in use, has another length than the disk, or holds data.
+/// Checks the destination volume `named` of `migrate-in`. Refuses if its resource is not served here, or if the volume
+/// is in use, has another length than the guest's disk, or holds data. The volume is read through the NBD `socket`.
+/// `yes_lose` is `--yes-lose`, which permits overwriting data.
 pub(crate) fn check_resource(
     context: &Context,
     resource: &ResourceStatus,
@@ -217,7 +220,7 @@ pub(crate) fn check_resource(
     }
 }
 
-/// The error for a guest that writes to the resource's own disk.
+/// The error for a guest that has opened the resource's backing disk directly, so that its writes bypass replication.
 fn bypass_error(
     what: &str,
     resource: &ResourceStatus,
@@ -312,8 +315,9 @@ pub(crate) fn check_bind_target(
         .next("if nothing in that file is needed: run the same command with --yes"))
 }
 
-/// Accepts a free device or file that is blank and as long as the disk, or a path where a file can be made. Data are
-/// accepted only with `--yes-overwrite`.
+/// Checks the destination of `migrate-out`, for a disk of `len` bytes. Accepts an unused device or file that is blank
+/// and has that length, or a path where a file can be created. A destination with data is accepted only with
+/// `--yes-overwrite`.
 pub(super) fn inspect_destination(
     config: &Config,
     found: &LibvirtDisk<'_>,
@@ -358,8 +362,10 @@ pub(super) fn inspect_destination(
         again: &again,
         yes_overwrite: typed.map_or(&[], std::slice::from_ref),
     };
+    // Refuse a destination that belongs to a resource or a guest, and recognizable data without `--yes-overwrite`.
     check(owner, path, copy)?;
-    // The whole disk was read, so data that no tool recognises are found, too.
+    // `data` is the offset of the first non-zero byte of the destination. So this also catches data that no tool
+    // recognizes.
     if data.is_some() && typed != Some(path) {
         let why = format!("{shown} holds data, which would be lost");
         let next = format!("if nothing on it is needed: {again} --yes-overwrite={typable}");

@@ -1,6 +1,7 @@
 //! `guest migrate-in` and `guest migrate-out`: QEMU copies one disk while the guest writes, and goes on with the copy.
 //!
-//! The previous disk is never written to: it is the way back. After `migrate-in` it has another name.
+//! The previous disk is never written to, so the administrator can go back to it. `migrate-in` renames ("retires") it,
+//! so that a backup job which still copies it fails instead of saving stale data.
 //!
 //! QEMU's switch to the copy is the *pivot*. `migrate-in` copies into a replicated volume, and `migrate-out` to a
 //! device or file. Each runs as a task, a command with a durable record, so that repeating it finishes an interrupted
@@ -57,7 +58,9 @@ fn subject(disk: &GuestDisk) -> String {
     format!("{} of {}", disk.target, disk.domain)
 }
 
-/// Refuses to give a guest the destination of a copy of this `kind` that has begun, but not succeeded.
+/// For `guest bind` and `unbind`, which switch a disk without copying it: refuses if the last copy of this disk has
+/// begun but not succeeded, since its destination may be incomplete. `kind` is `Protect` for the copies of
+/// `migrate-in`, and `Release` for those of `migrate-out`.
 pub(crate) fn check_no_partial_copy(
     context: &Context,
     kind: &TaskKind,
@@ -313,6 +316,7 @@ fn finish_after_pivot(
     let lacks_settings =
         found.path().is_none() && found.running.is_some() && !found.is_defined_with(&backing);
     let text = format!("{} is {place} already; nothing is copied", found.name());
+    // `previous` is the interrupted task that this command resumes. Without one, there is nothing to finish.
     if task.previous().is_none() && !lacks_settings {
         return context.unchanged(&text);
     }

@@ -112,6 +112,7 @@ fn run(
     let (config, id) = (&hosts.config, VolumeId(number));
     let endpoint = |transport| Endpoint::of(context, config, configured, id, transport);
     let by_nbd = endpoint(Transport::Nbd)?;
+    // The new disk gets the transport that the guest's definition uses for this resource's other volumes.
     let as_defined = match VhostUse::of(&facts.domain.definition).on(name).is_used() {
         true => endpoint(Transport::VhostUser)?,
         false => by_nbd.clone(),
@@ -153,7 +154,8 @@ fn run(
     context.tell_as(record, &format!("{volume} is {target} of {domain}"))
 }
 
-/// The element of the new disk. It gets the short queue of another disk, if the guest supports that.
+/// The `<disk>` element of the new disk. If another disk of the guest has a shortened virtio queue, which cuts the
+/// latency of commits on the replication link, the new one gets the same, provided that the guest supports it.
 fn new_disk(
     domain: &Domain,
     endpoint: &Endpoint,
@@ -185,7 +187,7 @@ fn libvirt_guest<'a>(hosts: &'a Hosts<'_>, name: &str) -> Result<&'a GuestConfig
     })
 }
 
-/// The name that the volume has in the guest, or the first free one.
+/// The target (the disk's name in the guest, such as `vdb`) that the volume has already, or else the first free one.
 fn target_for(domain: &Domain, resource: &str, number: u16) -> Result<String, ErrorReport> {
     let volume = format!("{resource}/{number}");
     let is_volume = |disk: &WritableDisk| match &disk.source {
@@ -200,7 +202,8 @@ fn target_for(domain: &Domain, resource: &str, number: u16) -> Result<String, Er
             false => Err(ProtectRefusal::Edited(target.clone()).report(domain.name())),
         };
     }
-    // SATA and IDE disks cannot be plugged into a running guest.
+    // The new disk is a SCSI disk if the guest's first disk is one, unless the guest uses vhost-user. Otherwise it is a
+    // virtio disk, since SATA and IDE disks cannot be plugged into a running guest.
     let first = disks()
         .next()
         .and_then(|disk| disk_with(&domain.live_definition, &disk.target));
@@ -232,7 +235,8 @@ fn plug(
     by_nbd: &Endpoint,
 ) -> Result<(), ErrorReport> {
     let (libvirt, uuid) = (&hosts.libvirt, domain.uuid());
-    // A guest that is off has the disks of its definition.
+    // `lacking` returns the guest's present state if it lacks the disk. A guest that is off never does, since it has
+    // the disks of its definition.
     let lacking = || {
         settle(hosts.context, libvirt, domain.name(), Action::AttachVolume)?;
         Domain::read(libvirt, uuid).map(|now| now.disk(target).is_none().then_some(now))

@@ -16,7 +16,7 @@ use twinblk_host::input_file::read_bytes;
 use crate::tasks::replica::create_md::failed;
 use crate::tasks::task::Task;
 
-/// Its key in the record.
+/// The key of the checkpoint in the task's record.
 pub(super) const KEY: &str = "guest";
 
 const LEGACY_LEN_MAX: u64 = 1 << 20;
@@ -29,12 +29,13 @@ pub(super) struct Checkpoint {
     pub(super) disks: Vec<String>,
     #[serde(alias = "task")]
     pub(super) direction: Direction,
+    /// `Some` while the command may have left the guest paused.
     pub(super) hold: Option<Hold>,
     /// The disks that are copied to further volumes of an existing resource.
     #[serde(default)]
     pub(super) added: Vec<AddedDisk>,
-    /// Whether the resource has nothing but a partial copy: `protect` creates it, and has not begun to switch the guest
-    /// to it. `None` in a checkpoint of version 0.5.0.
+    /// Whether the resource holds nothing but a partial copy, and so may be deleted: this `protect` creates it, and has
+    /// not begun to switch the guest to it. `None` in a checkpoint of version 0.5.0.
     #[serde(default)]
     pub(super) is_partial: Option<bool>,
 }
@@ -71,7 +72,8 @@ impl Checkpoint {
 pub(super) struct AddedDisk {
     pub(super) target: String,
     pub(super) volume: u16,
-    /// The volume was made for this disk, and the guest has never been switched to it.
+    /// The volume was created for this disk, and the guest has never been switched to it. So a new copy may overwrite
+    /// it.
     pub(super) is_scratch: bool,
 }
 
@@ -80,9 +82,10 @@ pub(super) struct AddedDisk {
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Direction {
     Protect {
-        /// Node and place, as in `--pool`.
+        /// The `--pool` arguments: each an optional node, and the volume group, thin pool or directory for new disks.
         pools: Vec<(Option<String>, String)>,
-        /// The data generation of the resource once it is made: another one of the same name is not overwritten.
+        /// The random id of the resource's data, recorded once the resource is created. By it a repeated command
+        /// recognizes its own resource, and does not overwrite another one of the same name.
         generation: Option<String>,
     },
     Release {
@@ -90,13 +93,13 @@ pub(super) enum Direction {
     },
 }
 
-/// Why the guest may be paused.
+/// A pause of the guest that this command has caused, and must end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Hold {
-    /// It was off, and its QEMU was started only to copy.
+    /// The guest was off, and its QEMU was started paused, only to copy the disks. Ending the hold stops that QEMU.
     Started,
-    /// It ran, and was paused for the switch.
+    /// The guest ran, and was paused for the switch to the copies. Ending the hold resumes it.
     Paused,
 }
 

@@ -59,7 +59,8 @@ impl Handoff<'_> {
         })
     }
 
-    /// The command line of [`run_handoff`]. The pivot runs it as a process, since it goes on if this one is killed.
+    /// The twinadm command line that calls [`run_handoff`]. A shell script pauses the guest, pivots, runs this command,
+    /// and resumes the guest only if it succeeds. That script goes on even if this process is killed.
     pub(super) fn command(self) -> Vec<OsString> {
         let Hosts { context, here, .. } = self.hosts;
         let program = std::env::current_exe().unwrap_or_else(|_| "twinadm".into());
@@ -96,7 +97,8 @@ pub(super) fn keep_off_if_off(
     Ok(())
 }
 
-/// Carries out a [`Job::Handoff`].
+/// Runs in the process that [`Handoff::command`] describes ([`Job::Handoff`]), after the pivot. Succeeds once the guest
+/// may be resumed.
 ///
 /// # Errors
 /// If the guest must stay paused.
@@ -105,7 +107,8 @@ pub(crate) fn run_handoff(context: &Context, resource: &str, domain: &str) -> Re
     if context.dry_run {
         return put_plan(context, &[format!("{domain}: define it on {}", hosts.peer)]);
     }
-    // libvirt only tries to follow a pivot in the definition.
+    // libvirt updates the persistent definition at a pivot only on a best-effort basis. Check that it has, or the peer
+    // would get a definition with the old disks.
     let now = Domain::read(&hosts.libvirt, domain)?;
     for disk in now.disks().iter().filter(|disk| is_on(disk, resource)) {
         if !is_defined_on(&now, &disk.target, resource) {
@@ -118,7 +121,7 @@ pub(crate) fn run_handoff(context: &Context, resource: &str, domain: &str) -> Re
         resource,
         domain,
     };
-    // The peer's libvirt may be restarting, or a dead peer may be about to leave the view.
+    // Retry: the peer's libvirt may be restarting, or the voters may be about to mark a dead peer as outdated.
     Wait::new(Timeout::Thread)
         .slow()
         .retry(|_| true, || handoff.allow_resume())?;

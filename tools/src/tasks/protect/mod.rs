@@ -85,6 +85,7 @@ fn run_protect(
     let plan = plan::protect(&facts, &protect_facts).map_err(|refusal| refusal.report(name))?;
     let resource = &plan.checkpoint.resource;
     let uses_pools = |step: &Step| matches!(step, Step::CreateResource(_) | Step::AddVolumes(_));
+    // No disk is created, so `--pool` can only be checked against the place of the existing disks.
     if !plan.steps.iter().any(uses_pools) {
         check_in_pools(context, &hosts.config, &arguments.pools, resource, None)?;
     }
@@ -114,6 +115,8 @@ fn run_protect(
         let lines = [preparation.steps()?, lines_of(&preview), queues];
         return put_plan(context, &lines.concat());
     }
+    // Remedies are fixes that the daemons apply to their hosts with the operator's consent, such as copying an image
+    // that the peer lacks. If the list is different afterwards, a host was changed.
     let remedies = preparation.steps()?;
     preparation.offer(&lines_of(&preview))?;
     let has_prepared = preparation.steps().ok() != Some(remedies);
@@ -156,9 +159,9 @@ fn run_protect(
     Ok(exit::OK)
 }
 
-/// Gives the copied disks the transport of the guest's other volumes, and fits them to their replication. This comes
-/// last, since the guest is safe with any queue, cache and transport. If it is interrupted, `doctor` notes what is
-/// left.
+/// Gives the copied disks the transport (NBD or vhost-user) of the guest's other volumes, and the queue length and
+/// cache mode that suit the replication link and the replicas. This comes last, since the guest is safe with any of
+/// these settings. If it is interrupted, `twinadm doctor` notes what is left.
 fn fit_disks(
     hosts: &Hosts<'_>,
     policy: &DiskPolicy,

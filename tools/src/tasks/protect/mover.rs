@@ -79,7 +79,8 @@ impl<'a> Mover<'a> {
     }
 
     /// Ends the hold of an interrupted command. `pivoted` are the disks that already use their copies. The definition
-    /// is written first: once the guest runs, its administrator may edit it, and libvirt has no conditional define.
+    /// is written first: once the guest runs, its administrator may edit it, and a later define would overwrite that
+    /// edit.
     pub(super) fn recover(&mut self, pivoted: &[Transfer]) -> Result<(), ErrorReport> {
         let domain = Domain::read(self.libvirt, self.uuid)?;
         // A failure must not keep the guest paused.
@@ -174,6 +175,7 @@ impl<'a> Mover<'a> {
             Action::Define(transfers) => self.define(domain, transfers),
             Action::EndHold(hold) => {
                 match hold {
+                    // The guest is not paused any more, so only the record of the hold is left to clear.
                     _ if !matches!(domain.condition, Condition::Paused | Condition::IoError) => {}
                     Hold::Paused => match self.mirrors_since(domain)? {
                         Mirrors::Unchanged => {
@@ -222,6 +224,8 @@ impl<'a> Mover<'a> {
         self.progress = None;
         // Check before the pause that the peer accepts a definition.
         self.inform_peer()?;
+        // Let the mirrors' NBD connections outlast a restart of the daemon, since the guest is about to depend on them.
+        // A QEMU that was started only to copy is stopped after the pivot, and does not need that.
         if self.checkpoint.hold != Some(Hold::Started) {
             super::reconnect_delay::extend_for_pivot(
                 &self.guest(),
@@ -234,6 +238,8 @@ impl<'a> Mover<'a> {
             self.checkpoint.hold = Some(Hold::Paused);
         }
         self.record_volumes_in_use(targets)?;
+        // The pivot runs as a shell script that outlives this process. The script keeps the task's `lock` open, and
+        // resumes the guest only if the command `before_resume`, which sends the definition to the peer, succeeds.
         let before_resume = self.handoff.map(Handoff::command).unwrap_or_default();
         let lock = self.task.lock_handle();
         Ok(self.guest().pivot(targets, pauses, lock, &before_resume)?)
@@ -321,7 +327,8 @@ impl<'a> Mover<'a> {
         } = backing(to)?;
         let mut markers = Vec::new();
         if let Some((_, socket)) = local_export(to) {
-            // QEMU mirrors only to an image of the same length. The guest sees the rest from its next start on.
+            // The volume is rounded up to whole 4 KiB blocks, but QEMU mirrors only to an image of the same length. So
+            // a slice hides the excess, which the guest sees from its next start on.
             if !len.is_multiple_of(BLOCK_LEN) {
                 let end = format!(
                     "<slices><slice type='storage' offset='0' size='{len}'/></slices></source>"

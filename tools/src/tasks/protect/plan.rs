@@ -46,7 +46,8 @@ pub(super) struct Resource {
     pub(super) next_volume: u16,
     /// Those of the checkpoint's added volumes that were found to hold only zeroes.
     pub(super) blank_volumes: Vec<u16>,
-    /// Another domain of this host that is defined with it. Known only for the guest's own resource.
+    /// Another domain of this host whose definition has a volume of this resource. Surveyed only for the guest's own
+    /// resource.
     pub(super) other_user: Option<String>,
 }
 
@@ -64,7 +65,8 @@ pub(super) struct Facts {
     pub(super) data_bytes: BTreeMap<String, u64>,
     pub(super) has_snapshots: bool,
     pub(super) has_checkpoints: bool,
-    /// The resources on which unfinished commands for other guests work.
+    /// The names of the resources that unfinished `protect` commands for other guests are using. A default name avoids
+    /// them.
     pub(super) claimed: Vec<String>,
 }
 
@@ -79,12 +81,12 @@ pub(super) struct ProtectFacts {
     pub(super) default_pool: Option<String>,
     /// The hosts talk in clear text, so the daemons do not exchange the guest's state.
     pub(super) is_insecure: bool,
-    /// A disk by its name in the guest, and another domain that uses it.
+    /// A disk that is to be copied, but that another domain uses too: its name in this guest, and that domain.
     pub(super) shared: Option<(String, String)>,
     pub(super) peer: String,
     /// The requirements of the guest that the peer does not meet.
     pub(super) unmet: Vec<UnmetRequirement>,
-    /// How it can be migrated live.
+    /// The live migration setting for the `[guest]` table; `None` if the guest cannot be migrated live.
     pub(super) migration: Option<MigrationConfig>,
 }
 
@@ -109,7 +111,7 @@ pub(super) enum Step {
     DisableAutostart,
     /// Send the guest's definition, UEFI variables and TPM state to the peer.
     SendState,
-    /// Write the table, with `migrate-to` if that is given.
+    /// Write the `[guest]` table, with `migrate-to` if a migration setting is given.
     Manage(Option<MigrationConfig>),
     /// Remove the `[guest]` table.
     Unmanage,
@@ -121,7 +123,7 @@ pub(super) enum Step {
     DeletePartial,
 }
 
-/// The checkpoint is saved before the first step.
+/// The steps of a command, and the checkpoint that is saved before the first of them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Plan {
     pub(super) checkpoint: Checkpoint,
@@ -149,7 +151,8 @@ impl Facts {
         name.unwrap_or_else(|| self.default_name())
     }
 
-    /// `vm-DOMAIN`. A hash of the domain's name follows if that loses letters, or belongs to another guest.
+    /// `vm-DOMAIN`. A hash of the domain's name is appended if that name has non-ASCII letters, which the resource's
+    /// name loses, or if `vm-DOMAIN` belongs to another guest.
     fn default_name(&self) -> String {
         let (domain, kept) = (self.domain.name(), sanitized(self.domain.name()));
         let plain = format!("vm-{kept}");
@@ -171,7 +174,8 @@ impl Facts {
                     let resource = self.resource(&begun.resource);
                     resource.is_some_and(|found| generation.as_ref() == Some(&found.generation))
                 }
-                // The release has compared the generations, which its deletion then erases.
+                // An interrupted `release` has compared the generations before it saved `is_partial`. That cannot be
+                // repeated, since its deletion of the resource erases the generation.
                 Direction::Release { .. } => true,
             };
             begun.is_partial == Some(true)
@@ -228,7 +232,8 @@ impl Facts {
         bytes.div_ceil(BLOCK_LEN).saturating_mul(BLOCK_LEN)
     }
 
-    /// Refuses now what the switch would refuse later, and what a copy would lose.
+    /// Refuses, before anything is changed, the transfers that [`next_action`] would refuse during the copy. Also
+    /// refuses a guest with libvirt snapshots or backup checkpoints, which a raw copy would lose.
     fn check_copy(&self, transfers: &[Transfer]) -> Result<(), ProtectRefusal> {
         if transfers
             .iter()
@@ -418,6 +423,7 @@ pub(super) fn check_guest(domain: &Domain, checkpoint: &Checkpoint) -> Result<()
     for disk in domain.all_disks() {
         let target = &disk.target;
         let mut others = domain.all_disks().filter(|other| other.target != *target);
+        // Two targets with one source mean that the definition has given a disk of the running guest another target.
         let is_renamed = disk.source.is_some() && others.any(|other| other.source == disk.source);
         refuse_if(is_renamed, || ProtectRefusal::Edited(target.clone()))?;
         if checkpoint.copies(target) {

@@ -9,7 +9,8 @@ use twinblk_api::{Code, ErrorReport, Problem, ReadinessReport};
 use crate::tasks::hosts::{Hosts, ask};
 use twinblk_host::rpc;
 
-/// A remedy can bring up the next one, as the copy of an image does for its backing file.
+/// The most rounds of remedies that are offered. One remedy can reveal the need for another: a copied image may have a
+/// backing file, which the peer lacks too.
 const ROUNDS_MAX: usize = 16;
 
 /// The newest reports of both hosts about the guest `domain`.
@@ -21,7 +22,7 @@ pub(super) struct Preparation<'a> {
 }
 
 impl<'a> Preparation<'a> {
-    /// Changes nothing.
+    /// Asks both daemons for their reports. Changes nothing.
     pub(super) fn survey(hosts: &'a Hosts<'a>, domain: &'a str) -> Result<Self, ErrorReport> {
         Self::ask_both(hosts, domain, &[])
     }
@@ -86,6 +87,7 @@ impl<'a> Preparation<'a> {
         let (mut offered, mut declined) = (Vec::new(), None);
         for _ in 0..ROUNDS_MAX {
             let steps = self.steps()?;
+            // The same list as in the last round means that the remedies have had no effect.
             if steps.is_empty() || steps == offered {
                 break;
             }

@@ -17,6 +17,8 @@ use super::domain::Domain;
 /// copy: the daemon tries again after the switch, and reports the guest if that fails, too.
 pub(super) fn extend_for_pivot(guest: &libvirt::Domain, domain: &Domain, resource: &str) {
     for connection in connections(&domain.live_definition).unwrap_or_default() {
+        // `OnDisconnect` says what the guest sees when the connection ends, ordered from worst to best. With anything
+        // below `Pauses` it gets I/O errors, or its settings are unknown.
         let fails =
             behaviour(&connection, resource).is_some_and(|disk| disk < OnDisconnect::Pauses);
         if connection.is_mirror && fails {

@@ -33,7 +33,7 @@ pub(super) enum ProtectRefusal {
     VolumeWithoutPath(String),
     #[error("{0} has a block job of another program")]
     BlockJob(String),
-    /// The definition and the running guest differ in it.
+    /// The guest's definition was edited, so that this disk differs from that of the running guest.
     #[error("{0} is not the same in the running guest and in its definition")]
     Edited(String),
     #[error("{0} was detached after its copy was begun")]
@@ -44,15 +44,16 @@ pub(super) enum ProtectRefusal {
     Resized { target: String, volume: String },
     #[error("{0} was attached after the command had begun")]
     AddedMeanwhile(String),
-    /// An external snapshot has put a file in front of its volume.
+    /// An external snapshot has put an overlay file on top of this disk's volume, so writes bypass replication.
     #[error("since a snapshot, {0} is a file in front of its volume")]
     Overlay(String),
-    /// A resource has the name that the new one would get.
+    /// The name that the new resource would get is taken. Contains that name.
     #[error("there is a resource {0} already")]
     NameTaken(String),
-    /// It has this resource, and another one was named.
+    /// `--resource` differs from the resource that the guest has already. Contains the latter's name.
     #[error("its resource is {0}")]
     OtherResource(String),
+    /// The guest was renamed in libvirt, and its new name is that of another resource.
     #[error("another resource has its new name, so commands would act on that one")]
     NameOfResource,
     #[error("{from} was renamed to {to}, and its guest table still has the old name")]
@@ -74,7 +75,7 @@ pub(super) enum ProtectRefusal {
     Insecure,
     #[error("`guest release` was begun for it")]
     ReleaseUnderWay,
-    /// A disk has been released to this directory, and another one was named.
+    /// An interrupted `release` has moved a disk to this directory, and `--to` names another one.
     #[error("one of its disks is in {0} already")]
     OtherDirectory(PathBuf),
     /// Its definition has a volume of this resource that would not be copied.

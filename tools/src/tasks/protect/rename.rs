@@ -35,6 +35,7 @@ pub(super) fn follow(
 ) -> Result<(), Failure> {
     let (context, new) = (hosts.context, facts.domain.name());
     let table = facts.guest_of(resource);
+    // Only a libvirt domain can be renamed; the table may also describe a plain QEMU process or a service.
     if table.is_none_or(|table| table.qemu.is_some() || table.service.is_some()) {
         return Ok(());
     }
@@ -54,6 +55,7 @@ pub(super) fn follow(
     // Primary, follows the rename.
     let other = defined_with_export(hosts.config.node(hosts.node), resource, new)?;
     match (has_volume, other) {
+        // This domain has only the old name, and the renamed guest is `other`.
         (false, Some(other)) => return renamed(&other),
         (false, None) | (true, Some(_)) => return Ok(()),
         (true, None) if action != Action::Protect => return renamed(new),
@@ -63,6 +65,7 @@ pub(super) fn follow(
         (true, None) => {}
     }
     context.note(serde_json::json!({ "changed": true }));
+    // Have the peer check that it can rename its own domain; see `check_new_name`.
     let part = GuestPart::CheckName {
         uuid: facts.domain.uuid().to_owned(),
         name: new.to_owned(),
@@ -89,6 +92,8 @@ pub(super) fn follow(
     // Other resources whose settings refer to this guest by name are edited too.
     let others = guest_rules::naming(&hosts.config, &[old, new]);
     let files = || others.iter().map(|other| &*other.name).chain([resource]);
+    // Check that the edits can reach the peer, unless this resumes an interrupted task, which may have made them
+    // already.
     if task.previous().is_none() {
         files().try_for_each(|name| check_resource(context, name))?;
     }

@@ -3,6 +3,10 @@
 //! A task is a command with a durable record in the daemons, which also excludes other commands on the same resource.
 //! The user names only a domain, so this file first finds the resource: from the checkpoint of an interrupted run, from
 //! the guest's configuration and disks, or as a new name. The record's subject, `UUID@HOST`, identifies the guest.
+//!
+//! The *checkpoint* is the command's saved state in that record. Its `hold` says that the command has paused the guest,
+//! or started a paused QEMU only to copy. The last functions of this file serve `twinadm tasks --abandon`: they end the
+//! block copies of an interrupted task, or name the command that takes it back.
 
 use std::path::Path;
 
@@ -57,6 +61,7 @@ pub(super) fn run(
     for record in active_tasks(context, &subject)? {
         initial.checkpoint = task::data_of(&record, KEY)?.or(initial.checkpoint);
     }
+    // The default name of a new resource must avoid those that unfinished commands for other guests have chosen.
     let others = task::unfinished(context)?.into_iter();
     let others = others.filter(|other| other.kind == TaskKind::Protect && other.subject != subject);
     initial.claimed = others.map(|other| other.resource).collect();
@@ -64,6 +69,8 @@ pub(super) fn run(
         (Action::Release, None) => Err(ProtectRefusal::NotProtected.report(domain)),
         _ => Ok(facts.resource_name(named)),
     };
+    // A `release` of a guest without a resource is a harmless repetition, unless `--to` names a directory that holds
+    // none of its disks.
     let is_released = directory.is_none_or(|directory| {
         let directory = std::path::absolute(directory).unwrap_or_default();
         let mut paths = initial.domain.all_disks().filter_map(survey::path_of);
@@ -126,6 +133,7 @@ fn active_tasks(context: &Context, subject: &str) -> Result<Vec<TaskRecord>, Err
 pub(crate) fn recover(context: &Context, record: &TaskRecord) -> Result<u8, Failure> {
     task::run(context, Intent::recovery(record), |task| {
         let Some(mut checkpoint) = task.data::<Checkpoint>(KEY)? else {
+            // Without a checkpoint the guest was not paused. Clear the undo entry that makes the daemon call this.
             task.set_undo(&[])?;
             return Ok(exit::OK);
         };

@@ -269,7 +269,7 @@ impl<'a> Executor<'a> {
         pools.map(|(node, place)| Pool { node, place }).collect()
     }
 
-    /// The resource, and the bytes of data in each volume.
+    /// The description of the resource to create, and how many bytes the copy will write to each of its volumes.
     fn new_resource(&self, volumes: &[NewVolume]) -> (NewResource, Vec<u64>) {
         let both = volumes.iter().map(|new| (new.size_bytes, new.data_bytes));
         let (sizes, data_bytes) = both.unzip();
@@ -355,7 +355,8 @@ impl<'a> Executor<'a> {
         apply_resource(self.hosts.context, resource)?;
         self.wait_for_guest(&self.hosts.peer, |guest| Ok(guest.is_some()))?;
         let Hosts { here, libvirt, .. } = self.hosts;
-        // Unless the guest is off, the local daemon must have found its process, and have a guardian watch it.
+        // Unless the guest is off, the local daemon must have found its QEMU process, and have a guardian watch it. The
+        // guardian is the process that stops the guest if this host loses its lease.
         self.wait_for_guest(here, |guest| {
             match guest.filter(|guest| !guest.is_unknown()) {
                 None => Ok(false),
@@ -380,7 +381,8 @@ impl<'a> Executor<'a> {
         Ok(())
     }
 
-    /// The file that tells the daemon the process ids of a QEMU that was switched to the resource while it ran.
+    /// The file that tells the daemon the process ids of a QEMU that was switched to the resource while it ran. The
+    /// daemon normally recognizes a guest by the NBD socket on its command line, which such a process lacks.
     fn pivoted_file(&self) -> PathBuf {
         let name = format!("{}.{PIVOTED_EXTENSION}", self.checkpoint.resource);
         self.facts.socket_dir.join(name)
@@ -414,7 +416,8 @@ impl<'a> Executor<'a> {
     }
 }
 
-/// Renames the old disks that the guest has left for volumes of `resource`.
+/// Renames the old disks that the guest has left for volumes of `resource`, so that a backup job which still copies
+/// them fails instead of saving stale data.
 pub(super) fn retire_old_disks(
     hosts: &Hosts<'_>,
     task: &Task,

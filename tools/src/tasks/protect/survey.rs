@@ -2,6 +2,9 @@
 //! the resources from the configuration, and their state from both daemons. Changes nothing.
 //!
 //! [`facts`] reads what both commands need. The `for_` functions add what is costly or specific to one command.
+//!
+//! The *checkpoint* is the saved state of an interrupted run. A guest is *managed* if its resource has a `[guest]`
+//! table, so that it fails over. A *pool* is the volume group, thin pool or directory in which new disks are created.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -78,9 +81,9 @@ pub(super) fn facts(hosts: &Hosts<'_>, name: &str) -> Result<Facts, ErrorReport>
 /// The disks that a command copies.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Copied {
-    /// `protect`: those that are not volumes of the guest's resource.
+    /// `protect`: the disks that are not volumes of the guest's resource.
     LocalDisks,
-    /// `release`: those that are.
+    /// `release`: the disks that are volumes of the guest's resource.
     Volumes,
 }
 
@@ -179,6 +182,7 @@ pub(super) fn for_protect(
         Some(other.map(|other| (disk.target.clone(), other)))
     });
     let shared = shared.transpose()?;
+    // The peer must have no other domain that conflicts with this name and UUID.
     let identity = HostRequirement::Identity {
         name: facts.domain.name().to_owned(),
         uuid: facts.domain.uuid().to_owned(),

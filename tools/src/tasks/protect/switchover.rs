@@ -40,7 +40,8 @@ impl Transfer {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Action {
-    /// Name a pool volume by its path: libvirt 9.0 leaves it in the definition after a pivot.
+    /// Name a disk from a libvirt storage pool by its path in the definition. Otherwise libvirt 9.0 would leave the old
+    /// pool volume there after a pivot.
     ResolveVolume {
         target: String,
         path: String,
@@ -50,13 +51,14 @@ pub(super) enum Action {
         target: String,
         export: String,
     },
-    /// Add this disk of the running guest to its definition. That comes last: until the pivot, the peer cannot start
-    /// it.
+    /// Add this hot-plugged disk of the running guest to its definition. This comes just before the pivot, since the
+    /// peer cannot start the guest while the definition names a local disk.
     Persist(String),
     /// Copy a disk that the running guest gets only at its next start, and put the copy into the definition.
     CopyImage(Transfer, Image),
     /// Wait until the QEMU of a guest that has powered off is gone.
     AwaitOff,
+    /// Start the QEMU of a guest that is off, paused, so that it can mirror the disks.
     StartPaused,
     StartMirror(Transfer),
     /// Wait until the mirrors of these disks are ready.
@@ -116,11 +118,14 @@ struct MirroredDisk<'a> {
 /// The next action for the `pending` transfers, in this order: fix the definition or copy an unattached image, get a
 /// QEMU running, start the mirrors, wait for them, and pivot.
 fn next_to_copy(domain: &Domain, pending: &[&Transfer]) -> Result<Action, ProtectRefusal> {
+    // `preparation` is the first action that must precede the mirrors. The checks of all disks still run, so that a
+    // refusal comes before any change.
     let (mut disks, mut preparation) = (Vec::new(), None);
     for transfer in pending {
         let target = &transfer.target;
         let (disk, defined) = match (domain.disk(target), domain.defined.disk(target)) {
             (Some(disk), defined) => (disk, defined),
+            // Only the definition has this disk. QEMU has not opened it, so `qemu-img` copies it.
             (None, Some(_)) => {
                 // `qemu-img` would follow the backing chain in the image, which the definition may override.
                 let has_chain = disk_of(&domain.definition, target)

@@ -4,6 +4,9 @@
 //! `--size`, the command creates a disk on each node, writes the volume into the files, and lets it join: the voters
 //! commit a view (the agreed state of the resource) whose size includes it. Last, the disks lose the "new" mark that
 //! lets a repeated command reuse them.
+//!
+//! Each node's daemon creates its own disk, at a request called a [`DiskOrder`]. The request's step is `Look` (only
+//! check), `Make` (create the disk) or `Finish` (remove the "new" mark).
 
 use std::fmt::Display;
 use std::path::Path;
@@ -53,6 +56,7 @@ pub(crate) fn add_volume(context: &Context, arguments: &cli::VolumeAddArgs) -> R
     task::run(context, intent, |task| {
         let addition = Addition::of(context, task, arguments, size)?;
         task.perform(&addition.plan(context)?, |step| {
+            // Save the volume's number in the task's record, so that a repeated command continues with this volume.
             if *step == AddStep::WriteFiles {
                 task.set_data(VOLUME_KEY, &addition.volume.0)?;
             }
@@ -90,7 +94,8 @@ pub(crate) struct Addition {
 }
 
 impl Addition {
-    /// Continues with the volume of this `size` that an interrupted command was adding, instead of adding a second one.
+    /// The addition that `arguments` ask for. If an interrupted command was adding a volume of this `size`, this
+    /// continues with that volume instead of adding a second one.
     pub(crate) fn of(
         context: &Context,
         task: &Task,

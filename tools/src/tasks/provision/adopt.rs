@@ -59,6 +59,7 @@ fn run(context: &Context, task: &Task, arguments: &cli::Adopt) -> Result<u8, Fai
         let copy = copy.map(|disk| Location::on(peer, &disk.path));
         check_stays_encrypted(context, &path.to_string_lossy(), cipher, copy)?;
     }
+    // A repeated command must not name another `--peer-disk` than the one that the peer uses already.
     let copy = found[1].as_ref().and_then(|theirs| first_disk(theirs).0);
     if let (Progress::Both(_), Some(named), Some(copy)) = (progress, &arguments.peer_disk, copy)
         && named != Path::new(copy)
@@ -70,6 +71,8 @@ fn run(context: &Context, task: &Task, arguments: &cli::Adopt) -> Result<u8, Fai
             .into());
     }
     context.note(json!({ "resource": name }));
+    // The order for the source node, whose disk is kept as it is (`DiskOrigin::Data`). The peer's order, `copy`, is
+    // derived from it.
     let mut data = PartOrder {
         step: PartStep::Look,
         resource: name.clone(),
@@ -177,6 +180,7 @@ fn progress(
         .and_then(|own| own.volumes.first());
     let uses_disk = volume.is_some_and(|own| own.disk_path.as_deref().map(Path::new) == Some(disk));
     let has_data = seen.in_sync.iter().any(|node| node == source_name);
+    // An earlier run is continued only if the source node has the resource up on `disk`, and is in sync.
     match (volume.and_then(|own| own.size_bytes), peer) {
         (Some(size), Some(peer)) if uses_disk && has_data && peer.up => Ok(Progress::Both(size)),
         (Some(size), _) if uses_disk && has_data => Ok(Progress::Served(size)),

@@ -73,7 +73,7 @@ pub(super) enum DiskChange {
         from: u64,
         to: u64,
     },
-    /// Bytes that only have to be free: `create` makes that volume for the metadata later.
+    /// Bytes that only have to be free now, for a metadata volume that a later step creates.
     Reserve(Space, u64),
 }
 
@@ -146,7 +146,8 @@ impl DiskChange {
     }
 }
 
-/// Makes a file at least `len` bytes long. A truncation could cut off what a concurrent command has added.
+/// Makes a file at least `len` bytes long, by allocating its last byte. `ftruncate` could shorten a file that a
+/// concurrent command has just made longer.
 fn lengthen(path: &Path, len: u64) -> io::Result<()> {
     let file = File::options().read(true).write(true).open(path)?;
     let last = i64::try_from(len - 1).map_err(io::Error::other)?;

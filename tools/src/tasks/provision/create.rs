@@ -32,7 +32,7 @@ use crate::tasks::guest::replication::Replication;
 use crate::tasks::guest::{Endpoint, QemuVersions};
 use crate::tasks::task::{self, Intent, described};
 
-/// Makes the part of each node, and serves the resource.
+/// Has each node create its part of the resource, and makes one node Primary.
 ///
 /// # Errors
 /// What was refused or failed. What has been made stays, and the command can be repeated.
@@ -99,7 +99,7 @@ pub(super) struct Creation {
     assumed_pool: Option<Pool>,
     /// The order for each data node, and the node that serves first.
     pub(super) parts: NodeOrders,
-    /// Both nodes have it up in the places of this order.
+    /// Both nodes have the resource up already, with this size and in these pools, as after an earlier run.
     pub(super) already_exists: bool,
     /// `--prefer`, if the resource exists already, and does not prefer that node.
     new_preference: Option<String>,
@@ -202,7 +202,8 @@ fn check_no_left_over(
         .next(format!("twinadm remove {name} --left-over")))
 }
 
-/// Refuses a name if a resource with it was served before. `wanted` is the size of the new one, in bytes.
+/// Refuses a name if a resource with it was served before. Such a resource has a `view`: the voters' numbered decision
+/// on its Primary. `wanted` is the size of the new resource, in bytes.
 fn check_never_served(
     found: &[Option<ResourceStatus>; 2],
     nodes: [&str; 2],

@@ -41,6 +41,8 @@ pub(crate) fn run_disks_part(
         order,
     };
     let steps = match order.step {
+        // An order that lists `existing` logical volumes is only a question: a repeated command asks whether they are
+        // thick or thin as its `--pool` says.
         _ if !order.existing.is_empty() => part.check_allocation().map(|()| Vec::new())?,
         PartStep::Finish => part.finish().map(|()| Vec::new())?,
         step => {
@@ -91,6 +93,7 @@ impl LocalDiskOrder<'_> {
             let path = Path::new(&disk.path);
             let target = DiskTarget::disk(path, disk.size).with_marker_file();
             let target = target.in_thin_pool(thin_pool.as_deref())?;
+            // `Free` means that nothing is at the path. A reusable disk from an interrupted run needs no change.
             if target.look(self.is_configured(path)?)? == TargetState::Free {
                 changes.push(DiskChange::Create(target));
             }
@@ -166,6 +169,7 @@ impl LocalDiskOrder<'_> {
             Ok(found) if is_volume || found.file_type().is_block_device() => {
                 DiskChange::extend(&meta.path, len)
             }
+            // The logical volume for the metadata does not exist yet, and is created with the resource.
             Err(_) if is_volume => Ok(Some(DiskChange::Reserve(Space::of(&meta.path, None), len))),
             _ => Ok(None),
         }

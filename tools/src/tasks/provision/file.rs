@@ -99,7 +99,8 @@ fn text(order: &PartOrder, size: u64) -> String {
     let name = key_text(&order.resource);
     let prefer = order.prefer.as_deref();
     let prefer = prefer.map_or(String::new(), |node| format!("prefer = {}\n", text(node)));
-    // qualify looks for every acknowledged record after a failover, whatever `[net]` lets other resources lose.
+    // The test resource of `twinadm qualify` always replicates synchronously, whatever the default in `[net]`: the test
+    // requires every acknowledged write to survive a failover.
     let protocol = match order.resource == QUALIFY_RESOURCE {
         true => "protocol = \"C\"\n",
         false => "",

@@ -8,6 +8,10 @@
 //!
 //! Invariant: whatever is written into the files about existing volumes comes from the view. A file that puts a volume
 //! at another offset keeps its replica from being attached.
+//!
+//! Each node's daemon changes its own disks, at a request called a [`DiskOrder`]. Its step is `Look` (only check),
+//! `Make` (create or extend), or `Finish`. `Finish` removes the "new" mark, by which a repeated command recognizes an
+//! unused disk as its own.
 
 use replicator::types::{
     BLOCK_LEN, BlockCount, BlockIndex, ConnectionState, DiskState, NodeId, Segment, VolumeId,
@@ -304,6 +308,8 @@ impl Mirrored {
         for node in [NodeId::A, NodeId::B] {
             for volume in &self.resource.volumes {
                 let (replica, size) = (volume.replica(node), self.size_of(volume.id));
+                // The metadata of the whole resource belong to volume 0. A volume of size 0 has not joined, and keeps
+                // its mark.
                 let meta = replica.meta.iter().filter(|_| volume.id.0 == 0);
                 for path in meta.chain([&replica.disk]).filter(|_| size > 0) {
                     let mut order = disk_order(self.name(), self.total.bytes().0);
@@ -348,7 +354,8 @@ impl Mirrored {
         apply::apply_resource(&self.context, self.name())
     }
 
-    /// Gives an order to the Primary, prints its progress, and returns whether it has changed anything.
+    /// Sends the command `verb` to the Primary's daemon, prints its progress, and returns whether it has changed
+    /// anything.
     pub(crate) fn order(&self, verb: Verb) -> Result<bool, ErrorReport> {
         let request = rpc::verb(verb).with_time(self.context.timeout);
         let timeout = Some(request.time());

@@ -64,7 +64,8 @@ pub(crate) use space::check_place;
 /// Long enough for two healthy nodes to connect, and to find that their zeroed disks need no resync.
 const SOON: Duration = Duration::from_secs(5);
 
-/// The metadata path for each of the order's two disks. Every node computes the same result.
+/// The metadata path for each of the order's two disks, for a volume of `size` bytes. Every node computes the same
+/// result.
 fn metas(order: &PartOrder, size: u64) -> [PathBuf; 2] {
     let name = &order.resource;
     let metas = order.disks.each_ref();
@@ -79,7 +80,8 @@ fn metas(order: &PartOrder, size: u64) -> [PathBuf; 2] {
     [a, b].map(|disk| path.with_file_name(format!("{name}.{}.md", disk.node)))
 }
 
-/// Refuses to use one disk for two nodes on the same machine.
+/// Refuses to use one disk for two nodes on the same machine, as in a trial setup. `next` makes the advice from the
+/// names of both nodes.
 fn check_distinct_disks(
     config: &Config,
     disks: &[NodePath; 2],
@@ -94,7 +96,8 @@ fn check_distinct_disks(
     Err(report.next(next(&a.node, &b.node)))
 }
 
-/// An order that only checks the metadata's room for a resource of `total` bytes.
+/// The basic [`DiskOrder`], to which callers add disks. As it is, it only checks that the metadata have room for a
+/// resource of `total` bytes.
 fn disk_order(resource: &str, total: u64) -> DiskOrder {
     DiskOrder {
         step: PartStep::Look,

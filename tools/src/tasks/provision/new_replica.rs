@@ -38,7 +38,7 @@ pub(crate) fn replica_order_for(status: &ResourceStatus) -> ReplicaOrder {
     }
 }
 
-/// The places of one replica's volumes and metadata.
+/// The disks and the metadata area that one replica needs, whether they exist or not.
 pub(crate) struct NewReplicaDisks {
     all: Vec<DiskTarget>,
     /// Sparse files and thin volumes may be larger than the free space.
@@ -135,7 +135,7 @@ impl NewReplicaDisks {
         Ok(missing)
     }
 
-    /// Removes the LVM tag that marks each created volume as new and reusable.
+    /// Removes the LVM tag by which a repeated command would recognize each created volume as its own, and reuse it.
     pub(crate) fn finish(&self) -> Result<(), ErrorReport> {
         self.all.iter().try_for_each(DiskTarget::finish)
     }
@@ -222,6 +222,7 @@ pub(crate) fn run_replica_part(
         missing.make()?;
         if !has_metadata {
             let typed = (order.command.as_str(), order.yes_overwrite.as_slice());
+            // `Forget::Blank` lets `create-md` overwrite only metadata of this replica that never held any data.
             create_md::precheck(context, config, (resource, node), Forget::Blank, &[], typed)?;
             create_md::make(context, name, Forget::Blank, KnownContent::Unknown)
                 .map_err(failure_report)?;

@@ -65,7 +65,8 @@ pub(crate) fn ensure_thin_resource(
     let mut first = Selector::of(name);
     first.volume = Some(0);
     for (number, size) in (0..).zip(&new.sizes).skip(1) {
-        // A volume joins only while both replicas are in sync, and each node hears of that by itself.
+        // A volume can be added only while both replicas are in sync. The two daemons learn of that at different times,
+        // so wait for each.
         for place in &creation.places {
             await_goal(&context.at(&place.node), first.clone(), Goal::InSync)?;
         }
@@ -122,8 +123,8 @@ fn plan_resource(
     Ok((creation, steps))
 }
 
-/// How many volumes the existing resource serves already. Refuses unless they match the first volumes of `new` in
-/// number, size and path.
+/// How many volumes the existing resource serves already; a volume that is configured but not yet served has no size.
+/// Refuses unless the resource's volumes match the first volumes of `new` in number, size and path.
 fn joined(context: &Context, new: &NewResource, creation: &Creation) -> Result<usize, ErrorReport> {
     let (name, place) = (&new.name, &creation.places[0]);
     let volumes = known(context, name, &place.node)?.map(|status| status.volumes);

@@ -50,10 +50,12 @@ pub(crate) fn check_volumes(
     let mirrored = read(context, name)?;
     let places = mirrored.places(pools)?;
     let mut missing = volumes.to_vec();
+    // A volume has size 0 until it has joined the resource, so this drops those that an earlier run has added.
     missing.retain(|new| mirrored.size_of(VolumeId(new.number)) == 0);
     let Some(first) = missing.first() else {
         return Ok(Vec::new());
     };
+    // Refuse if the files hold an unfinished change of the volumes, other than the addition of this one.
     mirrored.check_no_pending_segment(Some((VolumeId(first.number), SegmentKind::Data)))?;
     let configured = mirrored.resource.volumes.iter();
     let joined = configured.filter(|volume| volume.id.0 < first.number);
@@ -86,8 +88,9 @@ pub(crate) fn ensure_volume(
     Ok(Addition::new(mirrored, Some(volume.number), volume.size_bytes, &places)?.make()?)
 }
 
-/// The steps that one node would take for the volumes of a resource of `total` bytes; prints its warnings. A directory
-/// needs room only for their data.
+/// Has the node of `place`, a pool for new disks, check that it can create `volumes`. Returns the steps that it would
+/// take, and prints its warnings. `total` is the resource's size in bytes afterwards. If a directory lacks room for the
+/// full sizes, room for the data is enough.
 pub(super) fn look_at_place(
     context: &Context,
     name: &str,

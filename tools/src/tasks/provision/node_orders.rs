@@ -2,6 +2,9 @@
 //!
 //! A part is what one node has to make for a new resource: its configuration file, disk and metadata. An order
 //! ([`PartOrder`]) describes a part. The two commands differ only in their orders and in the sequence of steps.
+//!
+//! Each request names a [`PartStep`]: `Look` only checks, `Claim` writes the configuration file, `Make` creates the
+//! rest and brings the resource up, and `Finish` removes the "new" marks that let a repeated command reuse the disks.
 
 use twinblk_api::{ErrorReport, PartOrder, PartStep, TaskKind, TaskRequest, Verb};
 
@@ -37,11 +40,13 @@ impl NodeOrders {
     pub(super) fn carry_out(&self, step: Step) -> Result<(), Failure> {
         match step {
             Step::AbandonRivals => abandon_rivals(&self.context, self.name())?,
-            // Always in the order of the nodes. If `adopt` runs at the same time for a disk of each node, only one
-            // command gets past the first node, and the other disk is not copied over.
+            // The files are always written in the order of the nodes, and a node refuses an order that contradicts its
+            // file. So if two `adopt` commands run at once, each for a disk of another node, only one gets past the
+            // first node, and neither overwrites the other's disk.
             Step::WriteFiles => {
                 let (first, order) = &self.orders[0];
                 for disk in &order.disks {
+                    // The index of the order for `disk.node`: 0 for the node `first`, and 1 for the other.
                     self.ask(usize::from(disk.node != *first), PartStep::Claim)?;
                 }
             }
@@ -81,6 +86,7 @@ fn abandon_rivals(context: &Context, name: &str) -> Result<(), ErrorReport> {
     for other in task::unfinished(context)? {
         let fills = matches!(other.kind, TaskKind::Restore | TaskKind::Protect);
         let is_rival = fills && other.resource == name && Some(&other.id) != resumed;
+        // A task that needs recovery has left a guest paused or volumes locked, so its record must stay.
         if is_rival && other.is_interrupted() && !other.needs_recovery() {
             let abandon = |node| {
                 let (id, dry_run) = (other.id.clone(), false);

@@ -39,6 +39,8 @@ use crate::tasks::replica::create_md::{
 };
 use crate::tasks::resource::replica_paths;
 
+/// A worker's reply, with the descriptions of the steps that it has done or would do. `may_be_newest` concerns only
+/// `twinadm remove`.
 pub(crate) fn part_report(size_bytes: u64, steps: Vec<String>) -> PartReport {
     PartReport {
         size_bytes,
@@ -47,7 +49,8 @@ pub(crate) fn part_report(size_bytes: u64, steps: Vec<String>) -> PartReport {
     }
 }
 
-/// Names the node in each sentence: on the other one, the same path may be the disk with the data.
+/// Puts the node's name before the error and each piece of advice. On the other node the same path may be the disk with
+/// the data, so advice that is followed there could destroy them.
 pub(crate) fn attribute_to_node(node: &str, report: ErrorReport) -> ErrorReport {
     let next = report.next.iter().map(|step| format!("on {node}: {step}"));
     ErrorReport {
@@ -175,6 +178,9 @@ impl LocalResourceOrder<'_> {
         self.check_not_of_other_resource(&config, node)?;
         // An existing file shows that an interrupted run was here, and may have created the disks.
         let file_existed = !file;
+        // The disk holds the data to adopt (`Data`), is to be created (`New`), or was named by the operator (`Named`).
+        // The argument of `look` permits an existing blank disk. `Ready` means that the disk exists and is usable, and
+        // `Free` that it must be created.
         let disk = match self.order.origin {
             DiskOrigin::Data => TargetState::Ready,
             DiskOrigin::New => self.disk.look(file_existed)?,
@@ -206,8 +212,9 @@ impl LocalResourceOrder<'_> {
         })
     }
 
-    /// Refuses a resource that was served before, since the voters' stored view (`remembered`) describes other disks.
-    /// The exception is the copy of `adopt`, if that view has only the source node in sync.
+    /// Refuses a resource that was served before. The node then remembers a view of it, the voters' decision on which
+    /// replicas are in sync, and that view describes other disks. The exception is the copy of `adopt`, if the view has
+    /// only the source node in sync.
     fn check_new(&self) -> Result<(), ErrorReport> {
         match (&self.order.remembered, &self.order.copy_of) {
             (None, _) => Ok(()),
@@ -336,7 +343,8 @@ impl LocalResourceOrder<'_> {
     }
 }
 
-/// Refuses a disk that is in use, before and after it is locked for a moment.
+/// Refuses a disk that is missing, cannot be locked, or has a writer. Writers are searched for before the lock is
+/// taken, and again while it is held.
 fn check_free(path: &Path) -> Result<(), ErrorReport> {
     check_no_writer(path, None)?;
     let Some(_lock) = open_locked(path, false)? else {

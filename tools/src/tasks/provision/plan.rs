@@ -6,7 +6,7 @@
 
 use Step::{AbandonRivals, Commit, Make, Serve, WriteFiles};
 
-/// A number is the index of a node's part.
+/// One step of either command. The number in `Make` and `Commit` selects one of the two nodes' parts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step {
     /// Abandon interrupted commands that were to create a resource of the same name.
@@ -14,7 +14,7 @@ pub(super) enum Step {
     /// Write the resource's file on both nodes, in a fixed order, so that only one of two concurrent commands gets
     /// further.
     WriteFiles,
-    /// File, disk and metadata; then `up`.
+    /// Have the node create its configuration file, disk and metadata, and bring the resource up.
     Make(usize),
     /// Make one node Primary.
     Serve,
@@ -42,8 +42,9 @@ pub(super) enum Progress {
     Both(u64),
 }
 
-/// The parts of `adopt`.
+/// In `adopt`, the index of the part of the node that has the data.
 pub(super) const SOURCE: usize = 0;
+/// In `adopt`, the index of the part of the node that gets the copy.
 pub(super) const COPY: usize = 1;
 
 pub(super) fn adopt(progress: Progress) -> Vec<Step> {

@@ -2,6 +2,8 @@
 //!
 //! A pool is a directory for image files, an LVM volume group, or a thin pool in a group. Volume 0 is named after its
 //! resource, and volume N is `RESOURCE.N`; files end with `.img`.
+//!
+//! This file also checks, for a repeated command, that disks which exist already are in the pools that it names.
 
 use std::path::{Path, PathBuf};
 
@@ -187,6 +189,8 @@ pub(crate) fn check_in_pools(
             let why = format!("it is on {}, not in {pool}", outside.join(", "));
             return Err(attribute_to_node(node, other_pool_error(name, pool, why)));
         }
+        // A path does not show whether a logical volume is thick, or in which thin pool it is. So the node is asked: an
+        // order with `existing` disks only checks that, and its total size is a dummy.
         if !place.is_directory() {
             let mut order = place.order(name, &[], BLOCK_LEN);
             order.existing = inside;

@@ -122,7 +122,8 @@ fn check_directory(path: &Path) -> Result<(), ErrorReport> {
     Err(Code::NoSuchPool.error(what, why).next(next))
 }
 
-/// A line of the plan for each pool of `node` that has promised more than it can give, once it has these further bytes.
+/// A line of the plan for each thin pool or filesystem of `node` that is overcommitted once `needs`, the bytes of the
+/// new disks, are added. `promised` is how much its thin volumes or sparse files may still take.
 pub(super) fn overcommits(
     config: &Config,
     node: NodeId,

@@ -115,6 +115,8 @@ impl DiskTarget {
     /// Checks what is at the path, without changing it. `is_named` permits an existing disk, because the user has named
     /// it or an interrupted command has created it. That disk must still be blank.
     pub(super) fn look(&self, is_named: bool) -> Result<TargetState, ErrorReport> {
+        // What LVM has under this name: nothing, a volume with the "new" mark, or another volume. A path that is no
+        // logical volume counts as `Other`, so only the filesystem decides about it.
         let found = match &self.volume {
             Some(volume) => volume.lookup(self.size)?,
             None => lvm::Found::Other,
@@ -168,7 +170,7 @@ impl DiskTarget {
         self.is_sparse_file() && found.is_ok_and(|file| file.is_file() && file.len() == 0)
     }
 
-    /// Whether it takes no space until it is written to.
+    /// Whether this is a disk image file, which takes no space until it is written to.
     pub(super) fn is_sparse_file(&self) -> bool {
         self.volume.is_none() && !self.is_meta
     }
@@ -177,7 +179,8 @@ impl DiskTarget {
         self.path.parent().unwrap_or(&self.path)
     }
 
-    /// Whether a file can be made at a path where nothing exists and LVM will make nothing.
+    /// Returns `Free` if an image file can be created at the path, which is missing or an empty file. Refuses
+    /// otherwise, also for a logical volume that exists without a device node.
     fn check_file_can_be_created(&self) -> Result<TargetState, ErrorReport> {
         let path = self.path.display();
         let why = match nearest_existing(self.directory()).is_dir() {

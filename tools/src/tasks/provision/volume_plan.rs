@@ -17,6 +17,7 @@ pub(crate) enum AddStep {
     CommitDisks,
 }
 
+/// The steps of `volume add`. `has_joined` means that the view includes the volume already, after an earlier run.
 pub(crate) fn add(has_joined: bool) -> Vec<AddStep> {
     use AddStep::{CommitDisks, CreateDisks, Join, WriteFiles};
     match has_joined {
@@ -29,6 +30,7 @@ pub(crate) fn add(has_joined: bool) -> Vec<AddStep> {
 pub(crate) enum GrowStep {
     ExtendDisks,
     WriteFiles,
+    /// Commit a view with the larger size.
     Grow,
     /// Tell the running guest the new size.
     RefreshGuest,
@@ -38,6 +40,7 @@ pub(crate) enum GrowStep {
 pub(crate) fn grow(from: u64, to: u64) -> Option<Vec<GrowStep>> {
     use GrowStep::{ExtendDisks, Grow, RefreshGuest, WriteFiles};
     Some(match to.checked_sub(from)? {
+        // The view has this size already, but an earlier run may have left the files or the guest behind.
         0 => vec![WriteFiles, RefreshGuest],
         _ => vec![ExtendDisks, WriteFiles, Grow, RefreshGuest],
     })
@@ -45,14 +48,15 @@ pub(crate) fn grow(from: u64, to: u64) -> Option<Vec<GrowStep>> {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum DeleteStep {
-    /// The tombstone takes room.
+    /// Make room in the metadata, since the tombstone enlarges the resource's address space.
     ExtendMetadata,
     WriteTombstone,
-    /// Ends once both nodes have recorded a view with the tombstone.
+    /// Commit a view with the tombstone, and wait until both nodes have recorded it.
     Leave,
     DeleteFromFiles,
 }
 
+/// The steps of `volume del` that are left, given whether the view and the local files still have the volume.
 pub(crate) fn delete(is_in_view: bool, is_in_files: bool) -> Vec<DeleteStep> {
     use DeleteStep::{DeleteFromFiles, ExtendMetadata, Leave, WriteTombstone};
     match (is_in_view, is_in_files) {

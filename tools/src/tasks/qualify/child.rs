@@ -24,8 +24,11 @@ pub(super) struct Printed {
     pub(super) stderr: String,
 }
 
-/// Runs `twinadm --yes -o json WORDS` for `node`, and interrupts it when `check_in` fails. While it lives, it keeps
-/// `lock` open: the daemon then cleans up only after it, even if this process is killed.
+/// Runs `twinadm --yes -o json WORDS` for `node`. Calls `check_in` while it waits, and interrupts the child if that
+/// fails, as after Ctrl-C.
+///
+/// `lock` is the lock file of this test run, which the child inherits as its stdin. The daemon cleans up after a killed
+/// run only once that file is closed, and so not while the child still works.
 pub(super) fn run(
     context: &Context,
     node: &str,
@@ -75,7 +78,8 @@ impl Printed {
         serde_json::from_value(values.into_iter().next_back().unwrap_or_default())
     }
 
-    /// The error that has ended the verb.
+    /// The error that has ended the command `words`: the last JSON error on stderr, or else one that names the exit
+    /// code.
     pub(super) fn error(&self, words: &[&str]) -> ErrorReport {
         let parse = |line: &str| {
             let mut error = serde_json::from_str::<Value>(line)

@@ -59,7 +59,8 @@ pub(super) fn create(
     task: &Task,
     pools: &[String; 2],
 ) -> Result<(), Failure> {
-    // The peer learns from the record that it must call no hooks.
+    // Have the peer fetch the task's record now. The undo in it keeps the peer from calling the administrator's hooks
+    // for the scratch resource.
     task::request(
         &hosts.on(&hosts.node),
         Some(&hosts.peer),
@@ -107,6 +108,7 @@ fn try_to_remove(hosts: &ClusterUnderTest, task: &Task) -> Result<(), Failure> {
     }
     end_resource(hosts, &claimed)?;
     for node in &claimed {
+        // `Forget` removes the resource from the node's configuration files, and deletes the daemon's records of it.
         let (resource, step) = (NAME.to_owned(), RemoveStep::Forget);
         request_part(&hosts.on(node), node, Verb::RemovePart { resource, step })?;
     }
@@ -169,7 +171,8 @@ fn end_resource(hosts: &ClusterUnderTest, claimed: &[&str]) -> Result<(), Failur
             snapshot::remove_on(&here, NAME, &copy.name, &node)?;
         }
     }
-    // Only the last Primary can prove that no node serves.
+    // `End` has the voters commit that the resource no longer exists. It goes to the last Primary, since only that node
+    // can prove that no node serves the resource.
     let last = (found.iter()).find(|(node, status)| status.view_primary.as_deref() == Some(*node));
     if let Some((node, _)) = last.or(found.first()) {
         send_verb(hosts, node, |resource| Verb::End { resource })?;

@@ -2,10 +2,13 @@
 //!
 //! A run may cover only some stages. A finding (a failure or a warning) of an earlier run stands until its stage has
 //! run again: after `--only guest` has failed, a pass of `--only readiness` does not make the cluster qualified.
+//!
+//! A stage that was taken over from an earlier run has that run's start time in `earlier_run_unix_millis`. For a stage
+//! of the result's own run, that field is `None`.
 
 use super::outcome::{Qualification, Stage, StageName, Verdict};
 
-/// Merges the results of the two hosts, which only their clocks can order.
+/// Merges the stored results of the two hosts. Their start times, each by its own host's clock, decide which is newer.
 pub(super) fn merged(one: Qualification, other: Qualification) -> Qualification {
     match one.started_unix_millis >= other.started_unix_millis {
         true => with_older(one, other),
@@ -16,10 +19,10 @@ pub(super) fn merged(one: Qualification, other: Qualification) -> Qualification 
 /// The run `newer`, with the newest result of each other stage that either of them knows.
 pub(super) fn with_older(mut newer: Qualification, older: Qualification) -> Qualification {
     let newer_start = newer.started_unix_millis;
-    // The daemon repeats a cleanup that has failed.
+    // The result of an earlier cleanup is dropped, since the daemon itself repeats a cleanup that has failed.
     let stages = older.stages.into_iter();
     for mut stage in stages.filter(|stage| stage.name != StageName::Cleanup) {
-        // The clock may have been set back in between.
+        // Date the stage before the newer run, even if the clock was set back between the runs.
         let start = stage
             .earlier_run_unix_millis
             .unwrap_or(older.started_unix_millis);

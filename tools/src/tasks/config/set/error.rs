@@ -10,15 +10,17 @@ use super::schema::Schema;
 pub(super) enum KeyError {
     Malformed,
     NoValue,
-    /// `word` is none of the `known` ones at its place.
+    /// `word` is not valid at its position in the key. `known` lists the words that are.
     Unknown {
         kind: Part,
         word: String,
         known: Vec<String>,
     },
+    /// The value begins as a TOML array or table, but does not parse. Contains the parser's message.
     NotToml(String),
-    /// It names a table with these keys, and the value is no table.
+    /// The key names a table, but the value is no table. Contains the keys of that table.
     IsTable(Vec<&'static str>),
+    /// The key names a whole resource, or the table of all resources.
     WholeResource,
     /// The file has a plain value where the key needs a table.
     Obstructed,
@@ -81,6 +83,8 @@ impl KeyError {
     }
 }
 
+/// The error for an unknown `word` in `key`. It suggests a similar word, or else the other tables that have a key of
+/// that name.
 fn unknown(key: &str, kind: Part, word: &str, known: &[String]) -> ErrorReport {
     let (id, noun) = match kind {
         Part::Key => (Code::UnknownKey, "key"),

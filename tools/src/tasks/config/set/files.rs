@@ -12,7 +12,7 @@ use super::schema::Schema;
 use crate::tasks::config::document::{self, Segment};
 use crate::tasks::config::edit::ids;
 
-/// The files of a configuration, `twinblk.toml` first. One that is not TOML is empty.
+/// The parsed files of a configuration, `twinblk.toml` first. A file with a syntax error is an empty document.
 pub(super) struct Files {
     documents: Vec<DocumentMut>,
     /// The text of each document before the first edit.
@@ -50,7 +50,7 @@ impl Files {
         }
     }
 
-    /// The new text of a file, if it has one.
+    /// The new text of the file with this index; `None` if no edit has changed it.
     pub(super) fn edited(&self, file: usize) -> Option<String> {
         Some(self.documents[file].to_string()).filter(|text| *text != self.unedited[file])
     }
@@ -141,6 +141,7 @@ impl Files {
             .is_some_and(|word| Schema::root().key(word).is_some());
         self.walk(&words).or_else(
             |error| match self.walk(&[&["resource"], &words[..]].concat()) {
+                // The key begins with a top-level table, so the error of the first attempt is the relevant one.
                 Err(_) if is_table => Err(error),
                 Err(KeyError::Unknown {
                     kind: Part::Resource,
@@ -212,7 +213,8 @@ impl Files {
         }
     }
 
-    /// A number is the `id` of a volume, or the position of another entry. `[N]`, as `adjust` prints it, is a position.
+    /// The index of the array entry that `word` selects. A plain number is the `id` in the array of volumes, and the
+    /// position in any other array. `[N]`, as `twinadm adjust` prints it, is always a position.
     fn entry_at(&self, place: &KeyLocation, word: &str) -> Result<usize, KeyError> {
         let entries = document::get(&self.documents[place.file], &place.path);
         let is_by_id = place.words().ends_with(&["volume"]) && !word.starts_with('[');

@@ -40,9 +40,9 @@ type Assignment<'a> = (&'a str, Option<&'a str>);
 /// Checked edits that are not written yet.
 struct Plan {
     edits: Vec<FileChange>,
-    /// The only resource that they concern.
+    /// The resource to which all changed keys belong; `None` if they are not all of one resource.
     resource: Option<String>,
-    /// `None` if the files are not valid without the edits.
+    /// The configuration without the edits; `None` if that is not valid.
     before: Option<Config>,
     after: Config,
     /// The warnings that the edits cause.
@@ -52,6 +52,8 @@ struct Plan {
 /// Edits the files, and applies them.
 pub(crate) fn set(context: &Context, arguments: &Set) -> Result<u8, Failure> {
     let assignments = assignments(arguments)?;
+    // `--planned` names a resource that an earlier command of a script would have created, had it not been a dry run
+    // too. Its keys are checked against a stand-in.
     if let Some(name) = arguments.planned.as_ref().filter(|_| context.dry_run) {
         let config = context.load_config()?.config;
         if config.resource(name).is_none() {
@@ -213,6 +215,8 @@ fn plan(context: &Context, assignments: &[Assignment<'_>]) -> Result<Plan, Failu
         }
         Err(_) => (None, Vec::new()),
     };
+    // `refused` are the invalid resource files. They are sorted last, so that a key resolves to a valid file if both
+    // define its resource.
     let is_refused = |file: &SourceFile| refused.iter().any(|broken| broken.path == file.path);
     sources.sort_by_key(is_refused);
     let mut files = Files::of(&sources);
@@ -301,6 +305,7 @@ fn check_no_other_edits(
     };
     let refusal = |why: String| Code::FilesConflict.error("no key is changed", why);
     for peer in report.nodes.iter().filter(|node| !node.arbitrator) {
+        // `kept` lists the files that were edited on the peer, and that `apply` therefore does not overwrite.
         if let Some(file) = edits.iter().find(|edit| peer.kept.contains(&edit.name)) {
             return Err(refusal(format!(
                 "{} was edited on {}, and not applied",
@@ -380,7 +385,7 @@ fn with_edits_kept_hint(report: ErrorReport) -> ErrorReport {
     report.next("the files here have the new values; to finish: twinadm apply")
 }
 
-/// Turns a step of a refused `apply` into one for `set`, which has taken its edits back.
+/// Rewords one piece of advice from a refused `apply` for `set`, which has reverted its edits.
 fn step_for_set(step: &str) -> String {
     match step.strip_suffix("then: twinadm apply") {
         Some(first) => first.replace("the file", "the value") + "then run the command again",

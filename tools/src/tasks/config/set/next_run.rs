@@ -3,6 +3,8 @@
 //! They say when it is next due in local time, whether a backup starts at once, and whether the retention keeps only
 //! one of several daily backups. `01:00` means UTC, which is five in the afternoon in California; an operator should
 //! learn that now, and not from a backup during office hours.
+//!
+//! A failback window is the time of day in which a resource may move back to its preferred host.
 
 use std::time::Duration;
 
@@ -37,7 +39,8 @@ pub(super) fn tell_next_runs(context: &Context, assignments: &[Assignment<'_>]) 
     }
 }
 
-/// Warns that a backup may begin before its next run: to the daemons, a changed schedule has missed its last time.
+/// Warns that a backup may begin at once. The daemons catch up on a missed backup, and the last due time of a changed
+/// schedule looks like a missed one.
 pub(super) fn tell_catch_up(context: &Context, plan: &Plan) {
     let Some(before) = &plan.before else { return };
     let (tables, now) = ([before, &plan.after], unix_millis() / 1000);
@@ -51,12 +54,16 @@ pub(super) fn tell_catch_up(context: &Context, plan: &Plan) {
     }
 }
 
-/// The last due time under the new tables, if it is later than that under the old ones.
+/// The last due time of the resource's new backup schedule, if it is later than that of the old one. `tables` are the
+/// configurations before and after the edit. Times are in Unix seconds.
 fn missed_due(tables: [&Config; 2], resource: &str, now: u64) -> Option<u64> {
     let [old, new] = tables.map(|it| last_due(it.backup_of(resource).plan(resource)?.0, now));
     new.filter(|new| old.is_some_and(|old| old < *new))
 }
 
+/// For a `schedule` or `failback` key with this value: the words that announce its next event, the time of that event
+/// in Unix seconds, and the value's time zone. `None` for any other key, an empty schedule, or a `failback` that is no
+/// window.
 fn next_event(key: &str, value: &str, now: u64) -> Option<(&'static str, u64, Zone)> {
     match key.rsplit('.').next()? {
         "schedule" => {
@@ -82,7 +89,7 @@ fn is_utc_all_year(zone: Zone, now: u64) -> bool {
     months.all(|time| zone.local_seconds(time) == time.cast_signed())
 }
 
-/// Whether `resource` is backed up several times a day, but each backup replaces the one before it.
+/// Whether `resource` is backed up several times a day, but its retention keeps at most one backup of each day.
 pub(super) fn keeps_one_a_day(tables: &Config, resource: &str) -> bool {
     let plan = tables.backup_of(resource).plan(resource);
     plan.is_some_and(|(schedule, plan)| {

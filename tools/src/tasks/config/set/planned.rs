@@ -1,7 +1,8 @@
 //! `set --dry-run --planned RES`: checks the keys of a resource that does not exist yet.
 //!
-//! A script that is run only to check it creates nothing, so its `set` would miss the resource of an earlier `create` or
-//! `guest protect`. A stand-in takes that resource's place, in memory only.
+//! In a dry run of a whole script, an earlier `create` or `guest protect` creates nothing, so a later `set` would not
+//! find that resource. `--planned` therefore adds a stand-in resource of that name to the configuration, in memory
+//! only.
 
 use replicator::types::NodeId;
 use twinblk_host::config::{Config, FileKind, SourceFile, parse, read_sources};
@@ -20,6 +21,8 @@ pub(super) fn check(
     assignments: &[Assignment<'_>],
 ) -> Result<u8, Failure> {
     let [a, b] = [NodeId::A, NodeId::B].map(|node| config.node_name(node));
+    // The stand-in is the smallest valid resource: one volume with made-up paths, and a made-up guest if a key needs
+    // one.
     let [disk, meta] = ["img", "md"]
         .map(|end| format!("{{ '{a}' = '/a/{name}.{end}', '{b}' = '/b/{name}.{end}' }}"));
     let mut text = format!("[[resource.'{name}'.volume]]\nid = 0\ndisk = {disk}\nmeta = {meta}\n");

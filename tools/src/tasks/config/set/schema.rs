@@ -67,17 +67,18 @@ impl Schema {
         Self::of(&self.field("properties")[name])
     }
 
-    /// An entry of a table whose keys are names of nodes or resources.
+    /// The schema of an entry, if this is a table whose keys are names of nodes or resources.
     pub(super) fn named(self) -> Option<Self> {
         Self::of(self.field("additionalProperties"))
     }
 
-    /// An entry of an array of tables.
+    /// The schema of an entry, if this is an array of tables.
     pub(super) fn repeated(self) -> Option<Self> {
         Self::of(self.field("items")).filter(|items| items.allows("object"))
     }
 
-    /// The full names of the keys below this one that are called `wanted`.
+    /// The dotted paths of the keys below this one that are called `wanted`. In them, `NAME` stands for any node or
+    /// resource, and `0` for any entry of an array.
     pub(super) fn find(self, wanted: &str) -> Vec<String> {
         let keys = self.keys().into_iter().map(|name| (name, self.key(name)));
         let mut found = Vec::new();
@@ -89,11 +90,11 @@ impl Schema {
         found
     }
 
-    /// The value that somebody means by `text`. One of a wrong type is left to the check of the files, which explains
-    /// it.
+    /// Converts `text` from the command line to the type of this key. A text that does not fit the type stays a string,
+    /// so that the validation of the files rejects it with an explanation.
     ///
     /// # Errors
-    /// If it begins as a TOML array or table, and is none.
+    /// If `text` begins as a TOML array or table, but does not parse as one.
     pub(super) fn value(self, text: &str) -> Result<Value, toml_edit::TomlError> {
         let trimmed = text.trim();
         let is_array = self.allows("array");
@@ -104,7 +105,8 @@ impl Schema {
             return trimmed.parse();
         }
         if is_array {
-            // The commas of a table, or of a certificate's subject, are its own.
+            // A list may be typed as `a,b`. A text with `=` is one item, such as an inline table or a certificate's
+            // subject, and is not split at its commas.
             let items = trimmed.split(|letter: char| letter == ',' && !text.contains('='));
             let items = items.map(str::trim).filter(|item| !item.is_empty());
             let items: Result<Array, _> = items

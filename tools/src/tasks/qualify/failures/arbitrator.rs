@@ -24,12 +24,16 @@ pub(super) const TIME_NEEDED: Duration = Duration::from_secs(20);
 /// As long as the longest lease: voters that need more could not save a guest after a real failure either.
 const CUT_TIME: Duration = Duration::from_secs(8);
 
+/// Cuts the arbitrator off, records whether the hosts can vote meanwhile, and then audits both replicas for the guest's
+/// acknowledged writes.
 pub(super) fn check(run: &Run<'_>, arbitrator: &str) -> Result<(), Failure> {
+    // If no cut is possible, `begin` has recorded the reason as this check's result.
     let Some(cut) = Cut::begin(run, ID, arbitrator, &run.node, |_| CUT_TIME)? else {
         return Ok(());
     };
     run.pause(cut.until_begin())?;
     let check = vote(run, &cut);
+    // Reconnect the resource even if the vote has ended with an error.
     let connected = run.connect();
     let check = check?;
     connected?;

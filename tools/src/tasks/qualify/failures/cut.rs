@@ -5,6 +5,9 @@
 //! that host. So if the cluster has other resources, only the scratch resource (the temporary test resource) is cut
 //! off. Its lease expires, its guest is frozen and the voters elect the other host just the same; only the watchdog
 //! takes no part.
+//!
+//! `twinadm what-if` predicts the *fate* of each resource after the loss of a node, and is asked before each cut. A
+//! *drill* is the daemon's name for a cut. The test guest writes numbered *records*, which show whether it runs.
 
 use std::time::{Duration, Instant};
 
@@ -35,7 +38,8 @@ pub(super) enum Scope {
 pub(super) enum Reason {
     /// There are other resources, and `--disturb` was not given.
     OtherResources,
-    /// The hook `fence` would reboot the host, possibly with this process.
+    /// The other host has a `fence` hook, an administrator's program that would reboot the isolated host, and possibly
+    /// this process with it.
     FenceHook,
     /// Another resource would not be served, or its guest would stay off.
     Harm,

@@ -3,6 +3,9 @@
 //!
 //! The test guest writes numbered records without pause, so a record with a higher number shows that it runs again.
 //! Afterwards the old QEMU must be gone, and an audit must find every acknowledged record on both replicas.
+//!
+//! The *cut* is the fixed time for which the host's daemon drops network traffic. The guest's disk is the *scratch
+//! resource*, a temporary resource of the test.
 
 use std::time::Duration;
 
@@ -21,7 +24,7 @@ use crate::tasks::qualify::text::quantity;
 
 pub(super) const ID: &str = "failover";
 
-/// What a check takes besides the start of the guest: the cut, the resync and the audit.
+/// The time that this check takes besides the start of the guest: the cut, the resync and the audit.
 const TIME_BESIDES_START: Duration = Duration::from_secs(30);
 
 /// The shortest cut. Even with `fast` timing, it leaves the voters time to write their votes to disk.
@@ -50,6 +53,7 @@ pub(super) fn check(run: &Run<'_>, host: &str, survivor: &str) -> Result<(), Fai
         record(Check::skipped(ID, why).next(next));
         return Ok(());
     }
+    // If no cut is possible, `begin` has recorded the reason as this check's result.
     let Some(cut) = Cut::begin(run, ID, host, host, cut_time)? else {
         return Ok(());
     };

@@ -52,7 +52,8 @@ pub(in super::super) struct Observed {
     timing: String,
     /// The longest time from sending a heartbeat that was answered until the answer to a later one.
     silence: Duration,
-    /// Whether the Primary has continued without its peer, as a new view shows. `silence` does not include that gap.
+    /// Whether the Primary has continued without its peer. That takes a new view, the voters' numbered decision on who
+    /// is in sync, so the view number shows it. `silence` does not include that gap.
     has_separated: bool,
     bytes_per_second: f64,
 }
@@ -139,6 +140,8 @@ impl Observed {
         let gaps = leases
             .gaps
             .since(before.map_or(&LatencyStatus::default(), |old| &old.gaps));
+        // A lease counts from the sending of the answered heartbeat. So its length, minus the least time that was left,
+        // is the longest silence.
         let late = Duration::try_from_secs_f64(leases.lease_seconds - least).unwrap_or_default();
         Some(Self {
             timing: leases.timing.clone(),
@@ -156,6 +159,8 @@ impl Observed {
             true => self.silence.max(timing.suspicion),
             false => self.silence,
         };
+        // Even without any delay, answers are one beacon interval apart. Only the silence beyond that is due to the
+        // load, and a profile has enough margin if it tolerates twice as much.
         let delay = silence.saturating_sub(timing.beacon);
         let has_margin = |timing: &Timing| timing.beacon + delay * 2 <= timing.suspicion;
         let margin = match self.has_separated {

@@ -39,7 +39,7 @@ use super::scratch::NAME;
 use crate::client::standing::status_of;
 use crate::context::Failure;
 
-/// What the other host does for this stage.
+/// A request of this stage that has to be carried out on a certain host, which may be the peer.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) enum Probe {
     /// Writes to the scratch volume, which this host serves, and watches its lease.
@@ -142,6 +142,7 @@ fn serve_on(run: &Run<'_>, host: &str) -> Result<(), Failure> {
         return Ok(());
     }
     run.settle()?;
+    // `settle` has waited for sync, and has made the host of this process the Primary.
     if host != run.node {
         run.step(&format!("moving the guest to {host}"));
         run.twinadm(&["move", NAME, host, "--restart"])?;

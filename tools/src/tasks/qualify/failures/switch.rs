@@ -2,9 +2,10 @@
 //! test resource is cut off on all three nodes. Its guest has to be frozen when the lease expires, and then continue
 //! without a boot.
 //!
-//! After a real outage, the Secondary gives the old Primary a head start before it tries to take over. Here the nodes
-//! still hear each other, so it does not; its cut lasts longest instead. The arbitrator's cut begins first, so that the
-//! Primary cannot get its vote and go on alone.
+//! A *cut* makes a daemon drop the test resource's traffic for a fixed time. After a real outage, the Secondary gives
+//! the old Primary a head start before it tries to take over. In this test the daemons still hear each other, so the
+//! Secondary gives none; its cut lasts twice as long instead. The arbitrator, the third voter, is cut off first, so
+//! that the Primary cannot get its vote and go on alone.
 
 use std::time::Duration;
 
@@ -36,6 +37,8 @@ enum SwitchOutcome {
     Stuck,
 }
 
+/// Cuts all nodes off while the test guest runs on `host`, records what became of the guest, and then audits both
+/// replicas for its acknowledged writes.
 pub(super) fn check(
     run: &Run<'_>,
     host: &str,
@@ -50,6 +53,7 @@ pub(super) fn check(
     if !writes()? {
         return record(Check::failed(ID, "the guest does not write before the cut"));
     }
+    // The cut is made only if the host's status predicts that the guest would be frozen.
     match Outage::of(&run.status(host)?, &run.scratch(host)?) {
         Outage::Frozen { .. } => {}
         Outage::Killed(reason) => {
@@ -64,8 +68,10 @@ pub(super) fn check(
             return record(Check::skipped(ID, why).next("twinadm what-if switch"));
         }
     }
+    // The cut lasts as long as the takeover after a loss of `host` is predicted to need, so the lease expires.
     let (fate, _) = predict_loss(run, host)?;
     let time = cut_time(fate.after_seconds);
+    // The ledger lists the guest's acknowledged writes by boot, so a reboot raises this count.
     let boots = guest::ledger(run)?.boots();
 
     run.step(&format!("cutting all nodes off for {} s", time.as_secs()));
@@ -81,6 +87,7 @@ pub(super) fn check(
     };
     let was_frozen = wait_for_scratch(run, host, end.left(), is_frozen)?;
     run.pause(end.left())?;
+    // A failure to begin a cut is returned only now, when the cuts that did begin have ended.
     begun?;
     let finding = SwitchOutcome::of(was_frozen, writes()?, guest::ledger(run)?.boots() > boots);
     record(finding.check(host, time))?;

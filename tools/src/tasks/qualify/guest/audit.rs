@@ -19,7 +19,7 @@ use crate::tasks::qualify::run::{Run, is_mirrored};
 pub(super) struct Audit {
     /// How many records were looked for.
     acknowledged: u64,
-    /// The hosts whose disks lack some.
+    /// The hosts whose disks lack acknowledged records, each with what it lacks.
     pub(super) losses: Vec<(String, Loss)>,
 }
 
@@ -38,7 +38,8 @@ pub(in super::super) fn audit(run: &Run<'_>) -> Result<Check, Failure> {
 }
 
 impl Audit {
-    /// Waits until both replicas are in sync: a host that was away owes no record before that.
+    /// Has each host look for the records of `ledger` on its replica. First waits until both replicas are in sync,
+    /// since a host that was cut off may rightly lack records until its resync has ended.
     pub(super) fn of(run: &Run<'_>, ledger: &Ledger) -> Result<Self, Failure> {
         await_sync(run)?;
         let mut losses = Vec::new();

@@ -25,7 +25,8 @@ use crate::tasks::guest::{Endpoint, socket_of};
 use crate::tasks::qualify::probe::to_value;
 use crate::tasks::qualify::scratch::NAME;
 
-/// A migration needs the same UUID on both hosts. It also tells the guest from a user's domain of the same name.
+/// The guest's fixed UUID, since a migration needs the same one on both hosts. It also distinguishes the test guest
+/// from a user's domain of the same name.
 const UUID: &str = "7477696e-626c-4b71-b561-6c6966790001";
 
 /// The one directory in which both AppArmor and SELinux let virtlogd write for a guest.
@@ -34,24 +35,25 @@ const LOG_DIR: &str = twinblk_host::libvirt::LOG_DIR;
 /// Longest wait of one probe, after which its requester can notice Ctrl-C.
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// What the run asks of a host about the guest.
+/// A request about the test guest, which the process that runs the test sends to either host.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(in crate::tasks::qualify) enum Probe {
-    /// Answered by a [`Hypervisor`].
+    /// Asks what the host's libvirt can run. The reply is a [`Hypervisor`].
     Inspect,
     /// Defines the domain, with an empty journal.
     Define(Platform),
-    /// Answered by the last [`Record`] of the journal, if its number exceeds `after` within `wait`. Without `after`, it
-    /// must exceed that of the present last one.
+    /// Waits up to `wait` for a record whose number exceeds `after`, or for any new record if that is `None`. The reply
+    /// is the journal's last [`Record`], or `None` after the timeout.
     AwaitRecord {
         after: Option<u32>,
         wait: Duration,
     },
-    /// Answered by the [`Ledger`] of the journal.
+    /// Asks for the acknowledged records in this host's journal. The reply is a [`Ledger`], which lists them by boot.
     ReadJournal,
     EmptyJournal,
-    /// Answered by the first number and the count of the ledger's records that this host's disk lacks, if it lacks any.
+    /// Looks for the ledger's records on this host's replica. The reply has the count of the missing ones and the
+    /// number of the first, or is `None` if none is missing.
     Compare(Ledger),
 }
 

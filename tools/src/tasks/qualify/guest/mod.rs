@@ -46,7 +46,8 @@ use crate::client::nbd::Nbd;
 use crate::context::clock::{POLL, now};
 use crate::context::{Context, Failure};
 
-/// The first start of this run that has failed, with its host. The daemon forgets that once the guest is stopped.
+/// The error message of the first failed start of the guest in this run. It is kept here, since the daemon forgets a
+/// failed start once the guest is stopped.
 static FAILED_START: OnceLock<String> = OnceLock::new();
 
 /// Sets the guest up and starts it, unless that is done. Fails unless both hosts can start it.
@@ -56,6 +57,7 @@ pub(super) fn ensure_running(run: &Run<'_>) -> Result<(), Failure> {
         return Err(refusal(failure).into());
     }
     if run.scratch(&run.node)?.guest.is_none() {
+        // The scratch resource has no guest in its configuration, so no earlier stage has set one up.
         let (platform, findings) = survey(run);
         let Some(platform) = platform else {
             let first = findings.into_iter().next();

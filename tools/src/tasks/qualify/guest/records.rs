@@ -19,7 +19,7 @@ pub(super) const BLOCKS: u32 = 32_768;
 /// A block repeats the number and the stamp, each in four bytes.
 const PATTERN_LEN: usize = 8;
 
-/// An entry of the journal, after its `[`.
+/// The length of a journal entry after its `[`: three fields of eight hex digits, and a newline.
 const ENTRY_LEN: usize = 3 * 8 + 1;
 
 /// One write of the guest.
@@ -35,14 +35,16 @@ impl Record {
         let (number, rest) = block.split_first_chunk()?;
         let (stamp, rest) = rest.split_first_chunk()?;
         let (number, stamp) = (u32::from_le_bytes(*number), u32::from_le_bytes(*stamp));
+        // The block equals itself shifted by one pattern exactly if it repeats that pattern throughout.
         let is_whole = *rest == block[..block.len() - PATTERN_LEN];
         (is_whole && number != 0).then_some(Self { number, stamp })
     }
 
     /// An entry is `[`, then the number, the stamp and the number again in eight hex digits each, and a newline.
     ///
-    /// A migration can cut an entry in two. If the guest also returns within an entry, the journal has the beginning of
-    /// one and the end of another, which the repeated number reveals.
+    /// A migration can cut an entry in two, with one half in each host's journal. If the guest later migrates back in
+    /// the middle of another entry, this journal has the beginning of one entry and the end of another. The repeated
+    /// number reveals that.
     fn in_entry(entry: &[u8]) -> Option<Self> {
         let digits = str::from_utf8(entry.get(..ENTRY_LEN)?.strip_suffix(b"\n")?).ok()?;
         let field = |index: usize| u32::from_str_radix(digits.get(index * 8..)?.get(..8)?, 16).ok();

@@ -113,7 +113,7 @@ struct Stage<'a> {
     /// The longest pause that passes without a warning; `None` for an emulated guest, whose pauses say little about
     /// real ones.
     pause_max: Option<Duration>,
-    /// Where the guest runs, and its last known record.
+    /// The host on which the guest runs, and its last known record; `None` while it does not run.
     running: Option<(&'a str, Record)>,
 }
 
@@ -216,6 +216,7 @@ impl<'a> Stage<'a> {
         ) {
             return self.fail(RESTORE, node, node, describe(&failure));
         }
+        // Neither replica may lack a record from before the backup, and both must lack the one from after it.
         let audit = Audit::of(run, &backup.records)?;
         let check = if !audit.losses.is_empty() {
             audit.check(RESTORE)
@@ -322,8 +323,9 @@ impl<'a> Stage<'a> {
         runs
     }
 
-    /// Reserves the time for `steps` steps, or records the check as skipped. A check before the second start also
-    /// counts that start as a step.
+    /// Reserves `steps` steps of the run's time limit for the check `id`. If too little is left, records the check as
+    /// skipped, and returns false. The backup, migration and restore ask for two steps, so that time remains for the
+    /// guest's second start.
     fn has_time(&self, id: &str, subject: &str, steps: u32) -> bool {
         // A step is expected to take as long as a start did on these hosts.
         let step_time = self.run.longest_start().max(STEP_TIME_MIN);

@@ -26,7 +26,7 @@ use twinblk_host::system_error;
 use super::outcome::Qualification;
 use crate::context::{Context, Failure};
 
-/// About the size of a page.
+/// The length of the trial file that tests for free space: about that of a real HTML report.
 const TRIAL_LEN: usize = 64 << 10;
 
 /// Checks that the page could be written, so that a typing error does not cost a run of ten minutes. Leaves no file.

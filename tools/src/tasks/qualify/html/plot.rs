@@ -22,7 +22,8 @@ pub(super) struct Plot<'a> {
     bars: Vec<(&'a Check, &'a Figure)>,
 }
 
-/// A lone figure without a limit has nothing to be compared with, and gets no plot.
+/// The plots of a stage. Counts and sizes are not plotted. Neither is a lone figure without a limit, which has nothing
+/// to be compared with.
 pub(super) fn plots(stage: &Stage) -> Vec<Plot<'_>> {
     let mut plots: Vec<Plot<'_>> = Vec::new();
     for check in &stage.checks {
@@ -78,6 +79,8 @@ impl Plot<'_> {
         )
     }
 
+    /// The label of a bar: the subject of its check, such as a host. The check's id is added if the plot mixes
+    /// different checks.
     fn label(&self, check: &Check) -> String {
         let is_one_kind = self.bars.iter().all(|(other, _)| other.id == check.id);
         match &check.subject {
