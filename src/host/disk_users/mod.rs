@@ -126,7 +126,6 @@ fn find_mount(table: &[MountEntry], device: u64) -> Option<String> {
 }
 
 /// One of the disks that backs a loop device, and that device. The kernel has the file open, so no process lists it.
-///
 fn loop_device(disks: &[PathBuf], opens: Opens) -> Option<(PathBuf, String)> {
     let wanted: Vec<_> = disks.iter().filter_map(Wanted::of).collect();
     let mut devices = fs::read_dir("/sys/block").ok()?.flatten();

@@ -97,7 +97,8 @@ impl DirectWrites {
     /// check instead.
     pub(super) fn problem(&self, resource: &str, node: &str) -> Option<Problem> {
         let sighting = self.last_seen.get().get(resource).cloned();
-        let Sighting::Seen(seen) = sighting.filter(|_| !self.open.iter().any(|it| it == resource))?
+        let Sighting::Seen(seen) =
+            sighting.filter(|_| !self.open.iter().any(|it| it == resource))?
         else {
             return Some(needs_verify(node, resource, "writes to the backing disk"));
         };

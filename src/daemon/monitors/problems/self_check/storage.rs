@@ -202,17 +202,19 @@ mod tests {
     use std::io::Read;
     use std::process::{Command, Stdio};
 
+    use test_common::TestDir;
+
     use super::*;
 
     #[test]
     fn every_resource_with_a_direct_writer_is_reported() {
-        let dir = tempfile::tempdir().unwrap();
-        let disks = ["web", "idle", "db"].map(|name| (name.to_owned(), dir.path().join(name)));
+        let dir = TestDir::new("writers");
+        let disks = ["web", "idle", "db"].map(|name| (name.to_owned(), dir.join(name)));
         for (_, disk) in &disks {
             std::fs::write(disk, "").unwrap();
         }
         // A shell under QEMU's name has two of the three disks open.
-        let program = dir.path().join("qemu-system-x86");
+        let program = dir.join("qemu-system-x86");
         std::os::unix::fs::symlink("/bin/sh", &program).unwrap();
         let mut guest = Command::new(program)
             .args(["-c", "exec 3<>\"$0\" 4<>\"$1\"; echo; read end"])
