@@ -14,8 +14,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
 use rustix::io::Errno;
 
+use super::polling::await_input;
 use super::threads::{WAITER_STACK_LEN, spawn_named};
-use crate::polling::await_input;
 
 /// It has no descriptor and no thread until it has a file to watch.
 #[derive(Default)]

@@ -192,10 +192,9 @@ impl Device {
 
     /// Removes the marker and the stable path, and disconnects the device, so that all its I/O fails for good.
     pub fn abort(&self) -> io::Result<()> {
-        match fs::remove_file(&self.marker) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ if !self.exists() => return Ok(()),
-            _ => {}
+        remove_volatile(&self.marker)?;
+        if !self.exists() {
+            return Ok(());
         }
         let path = stable_path(&self.resource, self.volume);
         if fs::canonicalize(&path).is_ok_and(|target| target == self.node()) {

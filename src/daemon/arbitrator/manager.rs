@@ -85,10 +85,8 @@ impl ClusterManager {
                 }
                 self.run_periodic_work(is_hangup);
                 self.reconcile();
-                await_input(
-                    [shared.hangups.as_fd()],
-                    Some(clock::now().plus(CHECK_INTERVAL)),
-                );
+                let next_check = clock::now().plus(CHECK_INTERVAL);
+                await_input([shared.hangups.as_fd()], Some(next_check));
             }
         })
     }

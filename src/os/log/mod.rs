@@ -25,8 +25,8 @@ use self::event::Event;
 pub use self::event::about_cluster;
 use self::journal::{Journal, Records};
 use super::mailbox::Mailbox;
+use super::polling::await_input;
 use super::threads::spawn_named;
-use crate::polling::await_input;
 use twinblk_host::config::LogTarget;
 use twinblk_host::wait::{Wait, fixed};
 

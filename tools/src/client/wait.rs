@@ -137,9 +137,8 @@ fn wait_for(
             ));
             told = Some(command);
         }
-        let resync = resource
-            .peer_volumes()
-            .find_map(|volume| volume.resync.as_ref());
+        let mut volumes = resource.peer_volumes();
+        let resync = volumes.find_map(|volume| volume.resync.as_ref());
         progress.draw(&resync.map_or_else(|| resource_line(resource), resync_line));
     }
 }
@@ -153,9 +152,8 @@ pub(crate) fn is_reached(resource: &ResourceStatus, goal: Goal) -> bool {
                 .volumes
                 .iter()
                 .all(|v| v.disk == Some(DiskState::UpToDate));
-            own && resource
-                .peer_volumes()
-                .all(|volume| volume.disk == DiskState::UpToDate)
+            let mut theirs = resource.peer_volumes();
+            own && theirs.all(|volume| volume.disk == DiskState::UpToDate)
         }
     }
 }

@@ -150,7 +150,6 @@ fn as_peer_problem(mut problem: Problem, node: &str) -> Problem {
 #[cfg(test)]
 mod tests {
     use replicator::types::Role;
-
     use twinblk_api::samples::healthy;
 
     use super::*;

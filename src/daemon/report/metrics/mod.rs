@@ -112,8 +112,7 @@ fn accept_until_stopped(
 ) {
     let connections = Arc::new(AtomicUsize::new(0));
     loop {
-        let fds = [listener.as_fd(), stop.as_fd()];
-        await_input(fds, None);
+        await_input([listener.as_fd(), stop.as_fd()], None);
         if !stop.drain().is_empty() {
             return;
         }

@@ -235,9 +235,8 @@ fn of_resource(out: &Series<'_>, resource: &ResourceStatus, node: &str) {
 
 /// Number of up-to-date copies of a volume: what operators care about most.
 fn copies(resource: &ResourceStatus, volume: &VolumeStatus) -> Option<usize> {
-    let theirs = resource
-        .peer_volumes()
-        .filter(|theirs| theirs.volume == volume.volume);
+    let peers = resource.peer_volumes();
+    let theirs = peers.filter(|theirs| theirs.volume == volume.volume);
     let disks = theirs.map(|theirs| theirs.disk).chain([volume.disk?]);
     Some(disks.filter(|disk| *disk == DiskState::UpToDate).count())
 }
@@ -349,7 +348,6 @@ fn of_peer_volume(out: &Series<'_>, volume: &PeerVolumeStatus) {
 
 #[cfg(test)]
 mod tests {
-
     use crate::report::status::tests::of_a_serving_primary;
 
     use super::super::exposition::escaped;

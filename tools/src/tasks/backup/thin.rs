@@ -105,7 +105,6 @@ impl Parser {
 
 #[cfg(test)]
 mod tests {
-
     use std::io::Write;
 
     use super::*;

@@ -165,7 +165,6 @@ fn reconnect(context: &Context, libvirt: &Libvirt, domain: &str) -> Result<(), E
 #[cfg(test)]
 mod tests {
     use replicator::types::Role;
-
     use twinblk_api::VolumeStatus;
 
     use super::*;

@@ -555,9 +555,8 @@ fn forget(context: &Context, name: &str) -> Result<PartReport, Failure> {
 
 #[cfg(test)]
 mod tests {
-    use replicator::types::Role;
-
     use replicator::meta::MetaOptions;
+    use replicator::types::Role;
     use std::fs::File;
     use std::os::unix::fs::FileExt;
 

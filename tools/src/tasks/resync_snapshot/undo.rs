@@ -331,7 +331,6 @@ mod tests {
     use replicator::types::Role;
 
     use replicator::types::ConnectionState;
-
     use twinblk_api::ResyncSnapshotStatus;
 
     use super::*;

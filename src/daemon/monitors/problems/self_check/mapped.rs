@@ -2,13 +2,12 @@
 //! for memory that only its own writes could free.
 
 use std::fs;
-use std::os::unix::fs::{FileTypeExt, MetadataExt};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use replicator::types::Failover;
 use twinblk_api::text::quoted;
 use twinblk_api::{Code, Problem};
-use twinblk_host::disk_identity::sysfs;
+use twinblk_host::sysfs::place_below;
 
 use crate::state::daemon::Daemon;
 use crate::state::entries;
@@ -43,7 +42,7 @@ impl Mapped {
     /// `own_files`: the daemon's state directory and disks. May block.
     pub(super) fn inspect(&self, node: &str, own_files: &[&Path]) -> Vec<Problem> {
         let swaps = fs::read_to_string("/proc/swaps").unwrap_or_default();
-        let holds = |path: &Path| device_of(path).is_some_and(|device| self.is_beneath(&device));
+        let holds = |path: &Path| place_below(path).is_some_and(|device| self.is_beneath(&device));
         self.problems(node, &swaps, own_files, holds)
     }
 
@@ -105,16 +104,6 @@ impl Mapped {
         }
         problems
     }
-}
-
-/// The directory in sysfs of a block device, or of the one that holds a file.
-fn device_of(path: &Path) -> Option<PathBuf> {
-    let found = fs::metadata(path).ok()?;
-    Some(sysfs(if found.file_type().is_block_device() {
-        found.rdev()
-    } else {
-        found.dev()
-    }))
 }
 
 #[cfg(test)]

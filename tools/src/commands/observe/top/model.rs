@@ -18,9 +18,8 @@ use crate::render::event::{EventForm, EventPrinter};
 
 fn verifies(resource: &ResourceStatus) -> bool {
     use ReplicationState::{VerifyS, VerifyT};
-    resource
-        .peer_volumes()
-        .any(|volume| matches!(volume.replication, VerifyS | VerifyT))
+    let mut volumes = resource.peer_volumes();
+    volumes.any(|volume| matches!(volume.replication, VerifyS | VerifyT))
 }
 
 /// Most changes that the page of events keeps.
@@ -136,10 +135,8 @@ impl Model {
         if let Some(peer) = peer {
             self.rates.note(at.since_start, peer);
         }
-        let serves = |status: &Status, name: &str| {
-            let one = status.resources.iter().find(|own| own.name == name);
-            one.is_some_and(|own| own.is_primary())
-        };
+        let serves =
+            |status: &Status, name: &str| status.resource(name).is_some_and(|own| own.is_primary());
         self.rates
             .keep(|name| serves(&status, name) || peer.is_some_and(|peer| serves(peer, name)));
         self.query_error = None;

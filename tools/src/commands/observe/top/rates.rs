@@ -66,9 +66,8 @@ impl Rates {
             );
         }
         push(&mut self.recent, sample, SAMPLES_MAX);
-        let rate = resource
-            .peer_volumes()
-            .filter_map(|volume| volume.resync.as_ref()?.rate_bytes_per_second);
+        let volumes = resource.peer_volumes();
+        let rate = volumes.filter_map(|volume| volume.resync.as_ref()?.rate_bytes_per_second);
         push(&mut self.resync, rate.sum(), SPARKLINE_LEN);
     }
 

@@ -93,7 +93,6 @@ fn report(obstacle: &PowerCutBlocker, node: &str, host: &str) -> ErrorReport {
 #[cfg(test)]
 mod tests {
     use replicator::types::Role;
-
     use twinblk_api::{ArbitratorStatus, ClusterStatus, VolumeStatus};
 
     use super::*;
