@@ -132,10 +132,8 @@ impl<'a> Run<'a> {
 
     /// How long this stage may still take.
     pub(super) fn time_left(&self) -> Duration {
-        self.state
-            .lock()
-            .deadline
-            .saturating_sub(now() - self.began)
+        let deadline = self.state.lock().deadline;
+        deadline.saturating_sub(now() - self.began)
     }
 
     /// Sets time aside for a check that begins now. If there is too little, records it as skipped and returns `false`.

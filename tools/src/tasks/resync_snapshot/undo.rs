@@ -328,9 +328,7 @@ fn would_lose(known: &ResourceStatus, here: &str, since: &str, word: &str) -> Er
 
 #[cfg(test)]
 mod tests {
-    use replicator::types::Role;
-
-    use replicator::types::ConnectionState;
+    use replicator::types::{ConnectionState, Role};
     use twinblk_api::ResyncSnapshotStatus;
 
     use super::*;
