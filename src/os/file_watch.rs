@@ -14,8 +14,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
 use rustix::io::Errno;
 
+use super::polling::await_input;
 use super::threads::{WAITER_STACK_LEN, spawn_named};
-use crate::polling::await_input;
 
 /// Watches a set of files, and sets a flag when any of them may have changed. The inotify descriptor and the thread
 /// that reads it are created only when there is a first file to watch.

@@ -110,7 +110,6 @@ impl Parser {
 
 #[cfg(test)]
 mod tests {
-
     use std::io::Write;
 
     use super::*;
