@@ -62,7 +62,7 @@ fn the_example_for_users_of_drbd_ends_with_a_protected_guest() {
         if command.contains("wait-sync") {
             cluster.adm_on_both(&["resync", RES, "--max-rate", "unlimited"]);
         }
-        let line = command.clone() + " 2>&1";
+        let line = format!("{command} 2>&1");
         let (shown, mut printed) = (wording(&shown), String::new());
         poll(TIMEOUT, || {
             printed = wording(&run(&mut cluster.shell(node, &line)).ok());
