@@ -11,25 +11,29 @@ mod choosing {
     use std::cell::Cell;
 
     std::thread_local! {
-        /// Random keys of the run and of the moment; `None`: nothing unusual happens.
+        /// Two random keys. The first is fixed for a simulated run, and selects the `buggify!` sites that are enabled
+        /// in it. The second changes with each call, and selects when an enabled site fires. `None`: no site fires.
         static KEYS: Cell<Option<[u64; 2]>> = const { Cell::new(None) };
+        /// The names of the sites that have fired since [`begin`].
         static CHOSEN: Cell<Vec<&'static str>> = const { Cell::new(Vec::new()) };
     }
 
-    /// Lets this thread take unusual ways until [`end`]. The first key decides which ones, the second one when.
+    /// Lets `buggify!` sites fire on this thread until [`end`]. The first key decides which sites are enabled, and the
+    /// second when they fire. With `None`, no site fires.
     pub fn begin(keys: Option<[u64; 2]>) {
         KEYS.set(keys);
-        // A run that ended in a panic has left some.
+        // A run that panicked never called `end`, and may have left names here.
         CHOSEN.set(Vec::new());
     }
 
-    /// Ends what [`begin`] began, and returns the names of the ways that were taken.
+    /// Stops the fault injection, and returns the names of the sites that have fired since [`begin`].
     pub fn end() -> Vec<&'static str> {
         KEYS.set(None);
         CHOSEN.take()
     }
 
-    /// Whether to take the way `name` now: each is taken in half of the runs, and there one time in eight.
+    /// Whether the site `name` fires now. Each site is enabled in half of the runs (one bit of a hash is zero), and
+    /// then fires one time in eight (three bits of another hash are zero).
     pub fn chooses(name: &'static str) -> bool {
         let Some([run, moment]) = KEYS.get() else {
             return false;
@@ -45,7 +49,7 @@ mod choosing {
         chosen
     }
 
-    /// FNV-1a: if the key is random, so is the result.
+    /// Hashes `name` with FNV-1a, seeded by `key`. If the key is random, so is the result.
     fn mixed(key: u64, name: &str) -> u64 {
         let mix = |sum: u64, byte: u8| (sum ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3);
         name.bytes().fold(key, mix)
@@ -55,7 +59,7 @@ mod choosing {
 #[cfg(feature = "choices")]
 pub use choosing::{begin, chooses, end};
 
-/// Whether to take the unusual way that has this name. The code beside it says why the rules allow that.
+/// Whether to take the unusual code path that has this name. A comment at each use says why that path is correct.
 #[cfg(feature = "choices")]
 #[macro_export]
 macro_rules! buggify {
@@ -64,7 +68,7 @@ macro_rules! buggify {
     };
 }
 
-/// Only the simulator takes unusual ways; without the feature `choices` this is `false`.
+/// Only the simulator takes unusual code paths; without the feature `choices` this is `false`.
 #[cfg(not(feature = "choices"))]
 #[macro_export]
 macro_rules! buggify {

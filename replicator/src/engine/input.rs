@@ -8,6 +8,9 @@
 //! refuses that view and all earlier ones for good. The *voter store* is this node's quorum state, a file on the host's
 //! root disk. A *session* is one replication connection to the peer; it begins with a *hello* from each side. Numbered
 //! rules and promises are in docs/dev/rules.md.
+//!
+//! The *executor*, the engine's caller, performs the I/O that the engine requests with an `Action`, and feeds the
+//! results back as inputs. A *lease* is the peer's promise not to take over before a given time.
 
 use super::disk::replica_identity::KnownReplicas;
 use super::resync::control::ResyncOrder;
@@ -43,7 +46,8 @@ pub enum Input {
         /// The bytes, for a read; or why the operation failed.
         result: Result<DiskReply, DiskError>,
     },
-    /// The voter store has recorded a mark requested by `Action::Mark`, or could not.
+    /// The write to the voter store that `Action::Mark` requested has ended. Such a *mark* is a fact about the replica,
+    /// for example that its disk has failed.
     MarkDone {
         /// Id from the action.
         op: OpId,
@@ -95,7 +99,7 @@ pub enum Input {
     BeginAdd {
         /// The view to be proposed.
         view: ViewNumber,
-        /// Named in the answers.
+        /// The id of this attempt, which the answering event repeats.
         attempt: AddId,
     },
     /// The Add or Leave that this engine prepares or has prepared, or the takeover that it drains for, will never be
@@ -103,8 +107,8 @@ pub enum Input {
     ProposalAborted,
     /// An order from an operator, the start-up code or the controller.
     Admin(AdminRequest),
-    /// The time of `next_deadline()` has come. Give it last if other inputs have arrived, too: after a pause of the
-    /// process, messages of a peer that seems silent may be among them.
+    /// The time of `next_deadline()` has come. The executor must pass this input last if other inputs have arrived,
+    /// too: after a pause of the process, messages of a peer that seems silent may be among them.
     Tick,
 }
 
@@ -188,9 +192,10 @@ pub enum AdminRequest {
     /// Give up this Secondary's data and copy everything from the peer: done once `Snapshot::invalidations` has
     /// grown. It may have to wait for the Primary's Remove.
     Invalidate,
-    /// Take an `Invalidate` back, if it still waits.
+    /// Cancel an `Invalidate` that is still waiting for the Remove.
     KeepData,
-    /// Let the peer's data be copied over those of this new replica: an operator chose the peer as the first Primary.
+    /// Allow a resync to overwrite the data that `create-md` found on this new replica's disk: an operator chose the
+    /// peer as the first Primary.
     GiveWay,
     /// The attached devices were measured; they may have grown.
     Measured {
@@ -213,7 +218,8 @@ pub enum AdminRequest {
     Shorten {
         /// Blocks of the volumes that stay.
         to: BlockCount,
-        /// The view in which no guest had the volume.
+        /// The view in which the caller has checked that no guest uses the volume. In any other view the order is
+        /// refused.
         view: ViewNumber,
     },
     /// The configured volumes from now on, as a *row*: laid end to end in one address space. The devices of new volumes

@@ -7,7 +7,8 @@
 //! them. A *view* is the numbered, majority-agreed record of which node is Primary and which replicas are in sync. A
 //! *mark* is a dirty bit in the bitmap.
 //!
-//! The *map* is the integrity map, which has a checksum of each block.
+//! The *map* is the integrity map, which has a checksum of each block. To *equalise* is to resync a peer that is still
+//! listed as in sync, as after a crash, while guests wait.
 
 use core::time::Duration;
 
@@ -50,10 +51,12 @@ impl Engine {
     /// before they count as hung.
     pub(crate) const LATE_GRACE: Duration = Duration::from_millis(100);
 
-    /// Unretired writes that make a batch. A flush round begins once there is a batch, and a second's worth of writes.
+    /// The number of unretired writes that counts as one *batch*, the unit in which unflushed data are limited. A flush
+    /// round begins once the unretired writes fill a batch and span at least a second.
     pub const UNRETIRED_MAX: usize = 4096;
 
-    /// Blocks of unretired writes that make a batch, too: 128 MiB, about a second of what a slow disk writes.
+    /// The number of unretired blocks that also counts as one batch: 128 MiB, about a second of what a slow disk
+    /// writes.
     pub(crate) const UNRETIRED_BLOCKS_MAX: u64 = 1 << 15;
 
     /// Number of unretired batches at which new writes wait. This bounds the blocks to resync after a lost connection
@@ -65,16 +68,17 @@ impl Engine {
     pub const EQUALISE_TIME: Duration = Duration::from_secs(3);
 
     /// Idle time after which a flush round retires the last writes. Otherwise their extents would stay in the activity
-    /// log for ever (interleavings F19).
+    /// log for ever, and could use up its slots (F19 in docs/dev/rules.md).
     pub(crate) const IDLE_ROUND_AFTER: Duration = Duration::from_secs(1);
 
-    /// The activity log outlasts this much idle time: longer than the pauses between a guest's writebacks.
+    /// Guests must be idle for this long before a long activity log is emptied. It is longer than the pauses between a
+    /// guest's writebacks.
     pub(crate) const LOG_WARM_FOR: Duration = Duration::from_secs(60);
 
-    /// Requests from the peer in progress: its window is `WRITES_MAX` writes and as many reads.
+    /// Most requests from the peer in progress. A correct peer has at most `WRITES_MAX` writes and as many reads.
     pub const PEER_WORK_MAX: usize = 2 * Self::WRITES_MAX + 64;
 
-    /// Barriers from the peer that are not acknowledged. It has only one under way at a time.
+    /// Most barriers from the peer that are not acknowledged. A correct peer has only one under way at a time.
     pub(crate) const PEER_EPOCHS_MAX: usize = 16;
 
     /// Most messages from the peer that are queued while this node waits for a superblock write: a window of writes,
@@ -130,8 +134,8 @@ impl Engine {
     /// resync.
     pub(crate) const GUESTS_BUSY_FOR: Duration = Duration::from_millis(20);
 
-    /// How often guests' latencies are judged while something is copied: long enough for a pace to take effect,
-    /// but much shorter than what a person would call slow.
+    /// How often the resync throttle evaluates guests' latencies: long enough for a new rate to take effect, but much
+    /// shorter than what a person would call slow.
     pub(crate) const THROTTLE_WINDOW: Duration = Duration::from_millis(250);
 
     /// Blocks that an online verify compares in one request: 512 KiB, read in one piece, and digested in less time than

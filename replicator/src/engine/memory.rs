@@ -7,6 +7,9 @@
 //! A *session* is one replication connection to the peer; it begins with a *hello* from each side. A *view* is the
 //! numbered, majority-agreed record of which node is Primary and which replicas are in sync. A *part* is a
 //! block-aligned slice of a guest's write that is locked and replicated on its own.
+//!
+//! Under protocols A and B, and while the peer is being resynced, a guest is answered before the peer has completed its
+//! write. The payload then stays in memory after the answer.
 
 use crate::types::SessionId;
 
@@ -15,27 +18,27 @@ use crate::types::SessionId;
 pub struct Memory {
     /// The session that `peer_session_bytes` is about.
     pub session: Option<SessionId>,
-    /// Of requests that guests wait for.
+    /// The payload of requests that are not answered yet.
     pub guest_bytes: u64,
-    /// Of all writes that have begun, whether answered or not.
+    /// The payload of all writes that have begun, whether answered or not.
     pub write_bytes: u64,
-    /// Of writes that were answered on the peer's behalf (protocols A and B).
+    /// The payload of writes that were answered under protocol A or B before the peer has completed them.
     pub ahead_bytes: u64,
-    /// Of writes that were answered while a peer outside the view lacks them.
+    /// The payload of answered writes that a peer which is not in sync has yet to complete.
     pub trailing_bytes: u64,
-    /// Of the peer's writes that have not ended here.
+    /// The payload of the Primary's writes that this Secondary has not completed yet.
     pub peer_bytes: u64,
-    /// The part of these that came in the present session.
+    /// The share of `peer_bytes` that arrived in the present session.
     pub peer_session_bytes: u64,
-    /// Of blocks that a resync has yet to write here.
+    /// The data that a resync has received, and has yet to write to this disk.
     pub resync_bytes: u64,
     /// Requests of guests, admitted or not.
     pub requests: usize,
     /// Parts of guests' writes.
     pub writes: usize,
-    /// Writes that no barrier has covered yet.
+    /// Writes that were sent to the peer, and that both disks have not flushed yet.
     pub unretired: usize,
-    /// Writes and reads for the peer.
+    /// Writes and reads that this Secondary is carrying out for its Primary.
     pub peer_work: usize,
     /// Messages from the peer that wait until a superblock write is durable.
     pub deferred: usize,
@@ -43,6 +46,6 @@ pub struct Memory {
     pub resync_requests: usize,
     /// The peer's requests for blocks that a resync copies from this disk.
     pub resync_reads: usize,
-    /// Pages of the integrity map.
+    /// Cached pages of the integrity map, which stores a checksum of each block.
     pub map_pages: usize,
 }

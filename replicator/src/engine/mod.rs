@@ -109,7 +109,7 @@ pub struct EngineConfig {
     pub row: VolumeRow,
     /// A session ends if the peer sends nothing for this long.
     pub timeout: Duration,
-    /// A disk operation that is not over after this time counts as failed, see `stall`; `None`: never.
+    /// The time after which a disk operation counts as hung (`disk/stall.rs`). `None`: there is no limit.
     pub disk_timeout: Option<Duration>,
     /// When guests' writes are answered. Under A and B the peer may lack acknowledged writes.
     pub protocol: ReplicationProtocol,
@@ -158,7 +158,9 @@ pub struct Engine {
     counters: Counters,
 
     // request/
+    /// Guests' requests, from their arrival to their answer.
     guests: GuestIo,
+    /// The locks that serialise overlapping operations on the same blocks.
     locks: RangeLocks,
     /// Histograms of guests' latencies.
     waits: Box<Waits>,
@@ -167,8 +169,11 @@ pub struct Engine {
     peer: PeerLink,
     /// The writes that the peer has yet to complete or flush.
     write_log: WriteLog,
+    /// The flush round in progress, and what waits for the next one.
     rounds: FlushRounds,
+    /// The writes and reads that this node carries out for its Primary.
     secondary: Secondary,
+    /// How far the peer lags behind the writes that guests were answered for.
     congestion: Congestion,
     /// Whether the superblock durably says that the peer may lack acknowledged writes (protocol A).
     ahead_record: AheadRecord,
@@ -179,19 +184,24 @@ pub struct Engine {
     // role/
     /// The role, the newest view and the lease.
     authority: Authority,
+    /// Holds new requests and flushes everything before a handover.
     quiesce: Quiesce,
+    /// The progress of a Leave.
     leave: Leave,
     /// What the controller was last told, so that only changes are reported.
     reports: Reports,
 
     // resync/
     resync: Resync,
+    /// Slows resyncs down while guests' latency is too high.
     throttle: Throttle,
     /// The resync of a Primary's own disk from the peer.
     own_resync: OwnResync,
     /// The writes that a Primary's failed or detached disk has missed.
     missed: MissedWrites,
+    /// An operator's order to discard this replica's data.
     invalidate: Invalidate,
+    /// The request for a snapshot of this disk before a resync overwrites it.
     target_snapshot: TargetSnapshot,
 
     // verify/
@@ -258,7 +268,8 @@ impl Engine {
                 let ended = self.handle_meta_done(op, result, out);
                 self.prove_shared_flush(ended, out);
             }
-            // Nothing here depends on the result: the superblock holds the same record.
+            // A write to the voter store, this node's state on the root disk, has ended. Its result is ignored, since
+            // the superblock holds the same record.
             Input::MarkDone { op, result: _ } => self.disk.end_mark(Key::from_u64(op.0)),
             Input::LinkUp { session, version } => self.handle_link_up(session, version, out),
             Input::Received { session, message } => self.handle_received(session, message, out),

@@ -205,7 +205,7 @@ pub enum Event {
     /// What the attached replica says of itself. Sent right after `Attached(Ok(..))`, and again whenever one of
     /// these facts changes. The controller decides from them.
     Replica(ReplicaFacts),
-    /// A disk is not the one that the metadata know: its content is not trusted, and everything must be copied to it.
+    /// A disk is not the one recorded in the metadata: its content is not trusted, and everything must be copied to it.
     OtherDevice(OtherDevice),
     /// A disk is being reverted to earlier content, so the replica counts as failed.
     DeviceReverted,
@@ -282,15 +282,15 @@ pub enum Event {
         view: ViewNumber,
         /// The replica that returns and that the view will name: the peer's or, after a Leave, this node's own.
         replica: ReplicaId,
-        /// Of the newest `Input::BeginAdd`.
+        /// The id from the newest `Input::BeginAdd`.
         attempt: AddId,
     },
     /// A block was marked meanwhile or the session ended: the accept must not be sent.
     AddAborted {
-        /// Of the newest `Input::BeginAdd`.
+        /// The id from the newest `Input::BeginAdd`.
         attempt: AddId,
     },
-    /// A Leave may be proposed: the peer recorded that it answers for everything (R18).
+    /// A Leave may be proposed: the peer has recorded that the Primary's replica will need a resync (R18).
     LeavePrepared {
         /// The view that the Leave will make.
         view: ViewNumber,
@@ -340,7 +340,7 @@ pub enum AttachError {
     BeginZeroed,
     /// The metadata were written by a newer version.
     TooNew,
-    /// It belongs to another resource, volume or node.
+    /// The metadata belong to another resource, volume or node.
     Foreign,
     /// The data device is smaller than the metadata says.
     DeviceTooSmall,
@@ -348,7 +348,7 @@ pub enum AttachError {
     OtherReplica,
     /// The replica is new, but the view counts only on the one that was here before.
     OnlyCopyMissing,
-    /// A disk is not the one that the metadata know, and it cannot be resynced: either the metadata are new, and the
+    /// A disk is not the one recorded in the metadata, and it cannot be resynced: either the metadata are new, and the
     /// disk that they were made for may hold the data to be copied to the peer; or no other replica has the data.
     OtherDevice {
         /// The disk that was expected, and the one that was found.
@@ -374,7 +374,7 @@ pub struct Progress {
     pub copied_blocks: u64,
     /// Blocks that were equal by digest, so that nothing was sent.
     pub same_blocks: u64,
-    /// The rule of the handshake that made it necessary; `None` if a Primary's own disk was replaced.
+    /// The handshake's reason for this resync; `None` if a Primary's own disk was replaced.
     pub rule: Option<Rule>,
     /// Whether it began with every block marked, because the bitmaps could not be used, or goes on with one that did
     /// and was interrupted.
@@ -401,7 +401,7 @@ pub enum UncleanEnd {
 pub struct VerifyReport {
     /// Whether differing blocks are written again as they are on the Primary.
     pub repair: bool,
-    /// Nobody waits for it: it goes slowly, and gives way to all other work.
+    /// Whether this is a background verify, which runs slowly and yields to all other work.
     pub background: bool,
     /// Blocks of the volume.
     pub total_blocks: u64,
@@ -536,7 +536,7 @@ pub struct Snapshot {
     pub snapshot_accepted: u64,
     /// The rule of the handshake that decided what the present session does, or why there is none (`refused`).
     pub rule: Option<Rule>,
-    /// Why both replicas count as equal.
+    /// The grounds on which both replicas count as equal, such as an operator's `--assume-clean`.
     pub equality: Equality,
     /// The running or the last verify that this Primary did.
     pub verify: Option<VerifyReport>,

@@ -1,4 +1,5 @@
-//! What the engine does after an input, besides handling it: one table of steps.
+//! The *pump*: the follow-up steps that the replication engine runs after an input, and the fast path that skips them.
+//! One table lists the steps, with the conditions under which each has work.
 //!
 //! [`Engine::pump`] runs all steps in order; each does what the input may have made possible, and is cheap if there is
 //! nothing. During a mere stream of reads and writes there is nothing to do, some hundred thousand times a second, and

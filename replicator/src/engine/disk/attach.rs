@@ -46,12 +46,13 @@ pub(crate) struct Attaching {
     pub(super) stage: AttachStage,
 }
 
-/// Stage of an attach before the replica is taken over.
+/// The stage of an attach, before the engine begins to use the replica.
 #[derive(Clone, Debug)]
 pub(crate) enum AttachStage {
     /// The metadata are being read.
     Loading(Loader),
-    /// They were read, and pages are being written that must be durable before the replica is taken over.
+    /// The metadata were read, and the pages that recovery has changed are being made durable before the replica is
+    /// used.
     Marking(Box<Recovered>),
     /// The metadata were read, and are being rewritten for the configured options.
     Converting(Box<Recovered>, Conversion),
@@ -78,8 +79,9 @@ impl Engine {
     pub(crate) fn attach(&mut self, request: AttachRequest, out: &mut Outbox) {
         let evidence = self.disk.evidence.take();
         if request.filled {
-            // Others may have written to the disk, so the list of writes that it missed is incomplete. It is dropped
-            // even if this attach is refused, since the next request may not have `filled` set.
+            // `filled` means that another program may have written to the disk, so the list of writes that it missed is
+            // incomplete. It is dropped even if this attach is refused, since the next request may not have `filled`
+            // set.
             self.missed.forget();
         }
         if matches!(
@@ -110,6 +112,7 @@ impl Engine {
         self.disk.integrity = None;
         self.disk.sampler = evidence.map(Sampler::new);
         self.disk.note_devices(&self.config, &request.devices);
+        // The seal is the highest view whose writes this node refuses for good, because it once began a takeover.
         self.authority.raise_seal(request.seal);
         // A lost cache is known either in memory, which is newer, or from the voter store.
         let recorded = request.known.last.zip(request.known.cache_lost);
@@ -130,6 +133,7 @@ impl Engine {
             .meta(self.now, flush, MetaThen::EarlierWrites, out);
     }
 
+    /// Drops the replica's metadata from memory, with all state of the engine that refers to them.
     fn forget_replica(&mut self) {
         self.missed.note_left(&self.disk);
         self.disk.replica = None;
@@ -139,6 +143,7 @@ impl Engine {
         self.guests.forget_logged();
     }
 
+    /// Requests the next read of the metadata that the loader needs, or finishes the attach if it needs no more.
     pub(super) fn load_next(&mut self, out: &mut Outbox) {
         let Some(loader) = self.disk.attaching.as_mut().and_then(Attaching::loader) else {
             return;
@@ -188,7 +193,8 @@ impl Engine {
         );
     }
 
-    /// Takes a working disk out of use. It is needed again if the peer's disk fails before the Leave.
+    /// Takes this Primary's working disk out of use on an operator's order. The disk is needed again if the peer's disk
+    /// fails before the Leave.
     pub(crate) fn give_up_local_disk(&mut self, out: &mut Outbox) {
         // `true`: the disk has every acknowledged write. A flush is started to save its cache.
         self.judge_cache(true, Some(Cache::Flushing), out);
@@ -196,10 +202,11 @@ impl Engine {
     }
 
     /// Notes whether a disk that goes out of use still has every acknowledged write, so that it can serve again without
-    /// a restart of the guests (D1). `had_all_writes`: it had them all until now. `cache`: what is known of its volatile cache
-    /// from the cause of the failure.
+    /// a restart of the guests (D1). `had_all_writes` says that the disk had them all until now. `cache` is what the
+    /// cause of the failure implies about its volatile cache; `None` means that the cache may be lost.
     fn judge_cache(&mut self, had_all_writes: bool, cache: Option<Cache>, out: &mut Outbox) {
         let disk = &mut self.disk;
+        // If every write is flushed already, the cache holds nothing that the failure could have lost.
         let is_empty = match self.authority.is_active() {
             true => disk.shared_flush.is_clean(&disk.ops),
             // The session ends, so a write that is under way is never acknowledged.
@@ -297,10 +304,10 @@ impl Engine {
         }
     }
 
-    /// A write of the Primary under protocol C failed on this Secondary's disk. A disk that is only full still has
-    /// all that it took, and the missed write is not acknowledged before a view leaves this replica out. So it is out
-    /// until it is attached again, but is not recorded as failed: two disks of one size run full at the same write,
-    /// and if both were, neither could ever serve again.
+    /// A write of the Primary under protocol C failed on this Secondary's disk. A disk that is only full still has all
+    /// that it took, and the missed write is not acknowledged before a view leaves this replica out. So the replica is
+    /// out of use until it is attached again, but is not recorded as failed. Two disks of one size run full at the same
+    /// write, and if both were recorded as failed, neither could ever serve again.
     pub(crate) fn fail_peers_write(&mut self, error: DiskError, out: &mut Outbox) {
         if !self.is_full_secondary(error) {
             return self.fail_local_disk(error, out);
@@ -310,8 +317,8 @@ impl Engine {
         self.stop_local_disk(error, out);
     }
 
-    /// Like [`Self::fail_peers_write`], for a write that includes a flush. A full disk may then have lost its cache,
-    /// but nothing that was durable: the replica is left as after a power cut (R16, R17).
+    /// Like [`Self::fail_peers_write`], but for a write that includes a flush. A full disk may then have lost its
+    /// cache, but nothing that was durable: the replica is left as after a power cut (R16, R17).
     pub(crate) fn fail_peers_flush(&mut self, error: DiskError, out: &mut Outbox) {
         if self.is_full_secondary(error) {
             self.missed.forget();
@@ -337,7 +344,8 @@ impl Engine {
         self.rounds.fail_local(error);
         self.end_verify(VerifyEnd::DiskFailed, out);
         self.grow.end(GrowEnd::DiskFailed(error), out);
-        // An activation that this replica could not record yet goes on with the peer's.
+        // An activation may still wait for its superblock write, which this disk cannot complete. Stop waiting for that
+        // write, so that the activation can go on with the peer's replica.
         if let Some(view) = self.authority.activation() {
             self.on_activation_recorded(view, out);
         }
@@ -361,12 +369,13 @@ impl Engine {
         }
     }
 
-    /// Lets go of the device: flushed and marked closed, so that the next attach is a clean one.
+    /// Begins to detach the replica. A working disk is flushed and recorded as closed, so that the next attach needs no
+    /// recovery. The request is ignored while a Primary uses the disk.
     pub(crate) fn detach(&mut self, out: &mut Outbox) {
         match self.disk.state {
             AttachState::Attached if !self.authority.is_active() => {
-                // Before the replica is recorded as closed: a node without its disk must not say that the disk lost its
-                // cache if it was closed in order.
+                // The voter store learns of the detach before the superblock says "closed". Otherwise a node that later
+                // starts without this disk could claim that the disk lost its cache, although it was closed cleanly.
                 self.disk.record_in_store(ReplicaMark::Closing, out);
                 self.end_session(CloseReason::DiskChanged, out);
                 self.disk.detach_failed = false;
@@ -407,7 +416,8 @@ impl Engine {
             .record_only_copy(self.now, self.authority.view_number(), out);
     }
 
-    /// Flushes the device, or reports that it is let go, once no operation is under way.
+    /// Continues a detach once no operation is under way. While `Detaching`, it writes the remaining bitmap pages and
+    /// starts the final flush. While `LettingGo`, it reports the device as detached.
     pub(crate) fn pump_detach(&mut self, out: &mut Outbox) {
         if !self.disk.ops.is_idle() || !self.secondary.is_empty() {
             return;
@@ -484,6 +494,7 @@ impl Engine {
         }
     }
 
+    /// Ends a detach: tells the voter store how often the superblock was written, and releases the device.
     pub(super) fn on_closed(&mut self, out: &mut Outbox) {
         self.disk.detach_flushing = false;
         self.disk.note_written(out);
@@ -491,8 +502,9 @@ impl Engine {
         self.release_device(out);
     }
 
-    /// Checks the disks again when this node hears of a view that may include a further volume, or count on no other
-    /// copy any more, with the same consequences as at an attach.
+    /// Repeats the attach's check of the disks' identities when this node learns of a newer view. That view may include
+    /// a further volume, or list this replica as the only one in sync. A replaced or restored disk is refused if no
+    /// other replica can supply its data, and is otherwise doubted.
     pub(crate) fn recheck_devices_for_view(&mut self, view: &View, out: &mut Outbox) {
         if !self.disk.is_attached() {
             return;
@@ -538,6 +550,7 @@ impl Engine {
 }
 
 impl LocalDisk {
+    /// Forgets a write to the voter store that has completed. It has nothing to do with a mark in the bitmap.
     pub(crate) fn end_mark(&mut self, key: Key) {
         self.ops.end_mark(key);
     }
@@ -559,6 +572,7 @@ impl LocalDisk {
                 sampler.note_error();
             }
         }
+        // After a failure, the superblock in memory reverts to the content that is known to be durable.
         match &mut self.replica {
             Some(replica) if !is_ok => replica.superblock.fall_back(),
             Some(replica) if op.superblock => replica.superblock.end_write(),

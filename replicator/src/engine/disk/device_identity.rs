@@ -1,7 +1,9 @@
-//! Whether the disks of an attach are those that the metadata were last used with (docs/dev/design.md#disk-identity).
+//! Detects at an attach that a data disk was replaced, or restored to older content, since the metadata were last used
+//! (docs/dev/design.md#disk-identity).
 //!
-//! Metadata speak of *their* disks: that these hold every acknowledged write, and which blocks may differ from the
-//! peer's. If a disk was recreated, or is another one by now, none of that is true.
+//! The metadata record an identity for each disk, and make claims about these disks: that they hold every acknowledged
+//! write, and which of their blocks may differ from the peer's. If a disk was recreated or swapped, these claims are
+//! false.
 //!
 //! ```text
 //!   the same disks, by identity or by content (`meta/evidence.rs`) ── attached as usual
@@ -10,18 +12,21 @@
 //!                └─ otherwise attached, but doubted: not in sync, and no base for a resync. Every block is
 //!                   resynced, compared first; the record that begins this makes the metadata the new disk's
 //! ```
-//! Until that record nothing is forgotten: the old disk may come back, and an administrator may say that this one
-//! holds the same (`repair-md --yes`). Invariant: a doubted replica serves nobody, and none of its marks is believed.
+//! Until that superblock write the metadata still name the old disk. It may come back, or an administrator may declare
+//! that the new disk holds the same data (`repair-md --yes`). Invariant: a doubted replica serves nobody, and none of
+//! its marks is believed.
 //!
-//! A disk that is being put back to a snapshot is the same disk with older data, and no mark says so: the replica
-//! fails at once, and needs a full resync. While it is put back the metadata name no disk, so that this counts only
-//! once. It does not count after `undo-resync`, which puts the disk back on purpose and clears the recorded disks.
+//! A disk that is being put back to a snapshot is the same disk with older data, and no mark says so: the replica fails
+//! at once, and needs a full resync. During the restore the metadata name no disk, so that a later attach does not fail
+//! the replica a second time. The replica does not fail after `undo-resync`, which puts the disk back on purpose and
+//! clears the recorded disks.
 //!
-//! If the metadata were put back together with the disks, their age shows it: on its root disk this node remembers
-//! how often they were written, as of each attach, the first activation, each resync and each orderly end. It learns
-//! that after the metadata have it, so a crash can leave them newer than remembered, never older. Such a replica is
-//! doubted like one with another disk. If the root disk is new or was put back, too, nothing is remembered: then the
-//! replica may serve if the view counts on it, but all its blocks are compared when it meets its peer.
+//! If the metadata were put back together with the disks, the superblock's sequence number shows it. The voter store
+//! remembers how often the superblock was written, as of each attach, the first activation, each resync and each
+//! orderly end. The voter store is updated after the superblock, so a crash can leave the metadata newer than
+//! remembered, never older. Such a replica is doubted like one with another disk. If the root disk is new or was put
+//! back, too, nothing is remembered: then the replica may serve if the view counts on it, but all its blocks are
+//! compared when it meets its peer.
 //!
 //! A replica is *doubted* while its disks may hold other data than its metadata say. Disks or metadata are *put back*
 //! when they are restored from a snapshot or backup. The *only copy* is the one replica that the view lists as in sync.
@@ -38,7 +43,7 @@ use crate::meta::superblock::{Sampling, trim_devices};
 use crate::meta::{Recovered, ReplicaState, Superblock};
 use crate::types::{BlockCount, DeviceIdentity, Instant, Places, View, ViewNumber};
 
-/// A disk that is not the one the metadata know.
+/// A disk that is not the one recorded in the metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OtherDevice {
     /// Which volume's disk it is: place among the volumes of the resource, from 0.
@@ -49,7 +54,8 @@ pub struct OtherDevice {
     pub found: DeviceIdentity,
 }
 
-/// The first of `count` volumes whose disk is certainly not the one it was.
+/// The first of `count` volumes whose disk certainly has another identity than before. In this file, `known` are the
+/// identities recorded in the metadata, and `found` those of the disks that are present, both indexed by place.
 pub(super) fn exchanged(
     known: &[DeviceIdentity],
     found: &[DeviceIdentity],
@@ -94,8 +100,8 @@ pub(super) fn are_same_devices(
     places.all(is_same)
 }
 
-/// Whether a disk is being put back to an older state, so that it loses data the metadata speak of. New metadata
-/// speak of none yet.
+/// Whether a disk is being reverted, as by the merge of an LVM snapshot, and so loses data that the metadata describe.
+/// A blank replica has no data to lose. If the metadata name no disk, the revert was handled already, or is intended.
 pub(super) fn is_reverted(
     request: &AttachRequest,
     known: &[DeviceIdentity],
@@ -144,7 +150,8 @@ pub(super) fn is_unvouched(request: &AttachRequest, superblock: &Superblock) -> 
     request.known.last.is_none() && !superblock.is_new()
 }
 
-/// The disks that an attached replica knows, for `count` volumes: none while one is being put back to an older state.
+/// The disk identities that an attached replica keeps for `count` volumes. The list is empty while a disk is being
+/// reverted, so that the next attach does not detect the same revert again.
 pub(super) fn devices_of(
     request: &AttachRequest,
     known: &[DeviceIdentity],
@@ -156,8 +163,8 @@ pub(super) fn devices_of(
     }
 }
 
-/// The disks to remember for `count` volumes. A disk that has no identity today, as early in a boot, counts as the
-/// known one.
+/// The disks to remember for `count` volumes. A disk that has no identity today, as early in a boot, keeps its recorded
+/// identity.
 pub(super) fn remembered(
     known: &[DeviceIdentity],
     found: &[DeviceIdentity],
@@ -191,12 +198,13 @@ pub(super) fn recorded(
 }
 
 impl LocalDisk {
-    /// Whether the attached replica is doubted: a disk is not the one its metadata know, or was put back with them.
+    /// Whether the attached replica is doubted: a disk is not the one recorded in its metadata, or was restored
+    /// together with them.
     pub(crate) fn is_doubted(&self) -> bool {
         self.replica.as_ref().is_some_and(|it| it.doubted)
     }
 
-    /// A disk of the volumes that begin before block `view_size` that is not the one the metadata know.
+    /// Finds a replaced disk among the volumes that begin before block `view_size`.
     pub(super) fn device_unknown_up_to(
         &self,
         config: &EngineConfig,
@@ -213,8 +221,9 @@ impl LocalDisk {
         )
     }
 
-    /// The first of `count` volumes whose disk is not the replica's. The samples of metadata that were `put_back` say
-    /// nothing, and such a replica is doubted anyway.
+    /// The first of `count` volumes whose disk was replaced, judged by its identity, and then by the sample sectors in
+    /// the metadata. If the metadata were `put_back`, their samples are stale and are ignored; such a replica is
+    /// doubted anyway.
     pub(super) fn other_device(
         &self,
         known: &[DeviceIdentity],
@@ -227,7 +236,7 @@ impl LocalDisk {
         exchanged(known, found, count).or_else(by_content)
     }
 
-    /// A disk of `view` that is not the one the metadata know, unless the replica is doubted already.
+    /// Finds a replaced disk among the volumes of `view`, unless the replica is doubted already.
     pub(crate) fn replaced_device_in(
         &self,
         config: &EngineConfig,
@@ -261,7 +270,8 @@ impl LocalDisk {
         self.record_superblock_sequence(ReplicaMark::Opened, out);
     }
 
-    /// Takes note of the disks of further volumes, which wait to join.
+    /// Updates the disk identities in memory, after disks were opened for volumes that are configured but not yet part
+    /// of a view.
     pub(crate) fn note_devices(&mut self, config: &EngineConfig, devices: &[DeviceIdentity]) {
         if let Some(sampler) = &mut self.sampler {
             sampler.note_devices(&config.row, devices);

@@ -16,10 +16,11 @@ use crate::types::{ReplicaId, ViewNumber};
 /// The volatile cache of a disk that has failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Cache {
-    /// It held no completed write, so no error can cost one.
+    /// The cache held no completed write, so none can have been lost.
     Empty,
-    /// The disk works, or has only had no space for a plain write. A device that was unplugged says the same, so a
-    /// flush has to prove that the cache is still there.
+    /// The cache may hold completed writes, and a flush is under way to save them. The disk was taken out of use on
+    /// purpose, or has only refused a plain write for lack of space. An unplugged device can report the same error, so
+    /// the cache counts as intact only once that flush has succeeded.
     Flushing,
 }
 
@@ -35,7 +36,7 @@ pub(super) struct Failure {
 }
 
 impl Failure {
-    /// The first error of an attached replica.
+    /// The state after the first error of an attached replica. `intact` is `None` if it may lack acknowledged writes.
     pub(super) fn new(intact: Option<(ReplicaId, Cache)>) -> Self {
         Self {
             intact,
@@ -43,7 +44,8 @@ impl Failure {
         }
     }
 
-    /// A further error, which may have cost the cache.
+    /// Notes a further error. It may have destroyed a cache that is not flushed yet, so such a replica is no longer
+    /// intact.
     pub(super) fn note_error(&mut self) {
         self.intact.take_if(|(_, cache)| *cache == Cache::Flushing);
     }
@@ -65,7 +67,8 @@ impl Failure {
         self.reinstated = Some((record.replica, view, record.sequence));
     }
 
-    /// An attach has read `found`. A reinstatement still matters only if the failing disk has missed its record.
+    /// Called when an attach has read the superblock `found`. The reinstatement is kept only if the disk missed its
+    /// superblock write, which shows as an older sequence number and the state `Failed`.
     pub(super) fn note_found(&mut self, found: &Superblock) {
         self.reinstated = self.reinstated.filter(|(replica, _, sequence)| {
             found.replica == *replica

@@ -1,10 +1,12 @@
-//! How this disk makes a write with FUA durable: as one durable write, or as a plain write and the shared flush.
+//! Chooses how a write with FUA is made durable on the local disk. It is either one *durable write* (`RWF_DSYNC`), or a
+//! plain write followed by the *shared flush*, one device flush that serves all requests waiting for it.
 //!
 //! A database that commits 4 KiB at a time waits for two operations each time, where one would do. So a small write
 //! that finds the disk flushed and no other write under way is a durable one. Others share a flush: where the kernel
 //! emulates FUA, each durable write costs a flush of its own. Both ways are safe, and each node chooses for itself.
 //!
-//! Some disks take longer for FUA than for a write and a flush, and do not say so. Now and then both ways are timed.
+//! Some disks take longer for FUA than for a write and a flush, and do not say so. So a periodic *trial* times a few
+//! writes each way, and the result applies until the next trial.
 
 use core::time::Duration;
 
@@ -32,7 +34,9 @@ pub(super) struct FuaTrial {
     count: usize,
     /// The write that is being timed, its start, and its number in the trial.
     timed: Option<(Key, Instant, usize)>,
+    /// The latencies of the trial's durable writes.
     durable_times: [Duration; SAMPLES],
+    /// The latencies of its plain writes, each including its flush.
     flushed_times: [Duration; SAMPLES],
     durable_is_slow: bool,
 }
@@ -63,7 +67,8 @@ impl FuaTrial {
     }
 }
 
-/// One write of each pair goes each way, in an order without a period: a guest's short and long writes may alternate.
+/// Whether write `nr` of a trial is a durable write. One write of each pair is, in the Thue-Morse order. Strict
+/// alternation would bias the result if a guest alternates short and long writes.
 fn tries_durable(nr: usize) -> bool {
     nr.count_ones().is_multiple_of(2)
 }
@@ -76,9 +81,11 @@ fn median(mut times: [Duration; SAMPLES]) -> Duration {
 impl LocalDisk {
     /// Returns whether `write`, which has FUA and is about to be submitted, is to be a durable write.
     pub(crate) fn begin_fua(&mut self, now: Instant, write: Key, range: BlockRange) -> bool {
+        // Without a volatile cache, a durable write costs no more than a plain one.
         if self.is_write_through() {
             return true;
         }
+        // There is no trial unless `Engine::allow_durable_writes` has enabled durable writes.
         let Some(trial) = &mut self.fua_trial else {
             return false;
         };
@@ -86,7 +93,7 @@ impl LocalDisk {
             && self.shared_flush.is_clean(&self.ops)
             && self.ops.keys_of(DiskOp::writes_durably).next().is_none();
         crate::rare!("a write with FUA finds a cache clean", if is_alone);
-        // Allowed: a trial may find either way to be faster.
+        // `buggify!` is true only in the simulator, which so covers both ways. Either is a legal result of a trial.
         is_alone && trial.begin(now, write) && !crate::buggify!("FUA is slow")
     }
 
@@ -99,8 +106,8 @@ impl LocalDisk {
 }
 
 impl Engine {
-    /// Says whether disks with a volatile cache may get durable writes. An executor that has ever passed `true` must
-    /// honour [`Self::is_durable_write`].
+    /// Says whether disks with a volatile cache may get durable writes. The executor is the caller that performs the
+    /// engine's I/O. If it has ever passed `true`, it must honour [`Self::is_durable_write`].
     pub fn allow_durable_writes(&mut self, is_allowed: bool) {
         let trial = self.disk.fua_trial.take();
         self.disk.fua_trial = is_allowed.then(|| trial.unwrap_or_default());

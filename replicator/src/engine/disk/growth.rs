@@ -15,24 +15,27 @@ use crate::engine::{Engine, EngineConfig, Outbox};
 use crate::meta::{BitmapPageNr, Layout};
 use crate::types::{BlockCount, DiskError, Instant, ViewNumber};
 
-/// What [`LocalDisk::write_growth`] has done.
+/// The step that [`LocalDisk::write_growth`] has taken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum GrowthStep {
     /// The pages before this one are written, or on their way.
     Pages(BitmapPageNr),
     /// The superblock is being written.
     Recording,
-    /// Nothing: the metadata have that size already, or no room for it.
+    /// Nothing was written: the metadata record the growth already (`Ok`), or cannot describe a volume of that size
+    /// (`Err`).
     Ended(Result<(), DiskError>),
 }
 
 /// The growth that the metadata are to record.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Growth {
-    /// Its number, with which its writes complete.
+    /// The number of this attempt. The completions of its writes carry it, so that those of an abandoned attempt are
+    /// recognised.
     pub(crate) run: u64,
+    /// The size of the whole row after the growth.
     pub(crate) size: BlockCount,
-    /// The view that it begins in.
+    /// The view in which the growth begins.
     pub(crate) view: ViewNumber,
 }
 
@@ -50,20 +53,24 @@ impl LocalDisk {
         let Growth { run, size, view } = growth;
         let row = config.row.up_to(size);
         if !self.is_doubted() && self.accept_samples(row.count()) {
-            // Before a view counts on a new volume: its slot may still describe an earlier disk.
+            // The metadata hold *samples*, sectors by which an attach recognises each disk. Those at the new volume's
+            // place may still describe an earlier disk, so they are replaced before a view includes the volume. A
+            // *doubted* replica, whose disks may have been swapped, keeps its old samples.
             self.record_samples(now, out);
         }
         let replica = self.replica.as_mut()?;
+        // With several volumes, the resource id in the superblock depends on their layout, which is stored, too.
         let name = row.identity(config.resource);
         let devices = remembered(&[], &replica.devices, row.count());
         let joined = row.is_several().then_some(row);
-        // The replica may have been larger than the volume from the beginning.
+        // `reaches`: the bitmap covers the new size already, as when the replica was created larger than the volume. No
+        // pages are written then.
         let reaches = replica.bitmap.size() >= size;
         let current = replica.superblock.current();
         let is_recorded =
             current.resource == name && current.row == joined && current.last_view == view;
-        // An earlier join may have been given up and the disks recreated since, or its record may still be on its
-        // way.
+        // The superblock is skipped only if it also names the present disks, and no metadata write is in flight. An
+        // earlier join may have been abandoned and its disks recreated, or its superblock write may not be durable yet.
         let is_settled = self.ops.meta_ops() == 0;
         if reaches && is_recorded && current.devices == devices && is_settled {
             return Some(GrowthStep::Ended(Ok(())));
@@ -97,7 +104,8 @@ impl LocalDisk {
         Some(GrowthStep::Pages(BitmapPageNr(end)))
     }
 
-    /// One superblock copy records the new size: bitmap, activity log and integrity map take it over.
+    /// Enlarges the bitmap, the activity log and the block checksums in memory, once one superblock copy durably has
+    /// the new size.
     pub(crate) fn adopt_recorded_size(&mut self) {
         if let Some(replica) = &mut self.replica
             && let Some(layout) = replica.superblock.current().layout()
@@ -108,7 +116,7 @@ impl LocalDisk {
         }
     }
 
-    /// The data devices were measured.
+    /// Stores the newly measured size of all data devices together.
     pub(crate) fn note_device_size(&mut self, blocks: BlockCount) {
         if let Some(replica) = &mut self.replica {
             replica.device = blocks;

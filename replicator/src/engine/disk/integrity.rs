@@ -1,9 +1,9 @@
 //! The integrity map: a checksum of each block, so that a disk that returns wrong data is noticed
 //! (docs/dev/design.md#checksums).
 //!
-//! It lies below everything else in the engine: each read and write of the data passes through it ([`map`]). A block
-//! that is not what was written is a read error like a bad sector's. So the peer serves it, if its own copy passes its
-//! own map, and the block is written again (`verify/repair.rs`).
+//! It lies below everything else in the engine: each read and write of the data passes through it ([`map`]). A checksum
+//! mismatch is a read error, like a bad sector. The peer then supplies the block, if its copy matches its own checksum,
+//! and the block is written again (`verify/repair.rs`).
 //!
 //! The map is stored in the metadata area, in pages. This file schedules their I/O. Before a block is written, its page
 //! is *opened*: zeroed on disk, so that a crash leaves no stale checksum. A page *rests* when it has not changed for a
@@ -27,10 +27,11 @@ use crate::types::{BlockCount, BlockIndex, DiskError, Instant, VolumeRow};
 
 pub(super) use self::map::Run;
 
-/// Reads of the map under way. The activity log waits behind them.
+/// Most reads of the map in flight. Metadata requests run in order, so these reads delay writes of the activity log.
 const MAP_READS_MAX: usize = 16;
 
-/// Pages that are closed at a time. Other metadata, and the guests that need them, wait for no more than these.
+/// Most pages that are closed in one request. This bounds the delay for other metadata writes, and for the guests that
+/// wait for those.
 const MAP_WRITES_MAX: usize = 32;
 
 /// Longest range that the peer may zero in one request, since all its map pages must be in memory together. A correct
@@ -47,7 +48,7 @@ pub(crate) struct Integrity {
     due: Option<Instant>,
     /// The pages that last changed before this time are being closed: first a flush, then a few of them at a time.
     closing: Option<Instant>,
-    /// The block that was reported last: its repair reads it again.
+    /// The corrupt block that was reported last. Its repair reads it again, which must not cause a second report.
     last_reported: Option<BlockIndex>,
 }
 
@@ -76,7 +77,8 @@ impl Integrity {
 }
 
 impl LocalDisk {
-    /// Whether an operation on data waits for the metadata.
+    /// Whether a read or write of data waits for metadata I/O: for pages of the map, or for an update of the sample
+    /// sectors by which an attach recognises the disk.
     pub(super) fn waits_for_map(&self) -> bool {
         self.integrity
             .as_ref()
@@ -92,7 +94,8 @@ impl LocalDisk {
         self.integrity.as_ref().map_or(0, |it| it.map.len())
     }
 
-    /// Begins to use the map of the replica whose attach is recorded now, if it has one.
+    /// Sets up the map at the end of an attach, if the replica has checksums enabled. Pages on disk count only if they
+    /// carry its id and its `map_era`, a number that changes whenever all checksums must be discarded.
     pub(super) fn begin_integrity(&mut self, config: &EngineConfig) {
         let superblock = self.superblock();
         self.integrity = superblock.filter(|it| it.options.integrity).and_then(|it| {
@@ -128,7 +131,8 @@ impl LocalDisk {
             .filter(|_| integrity.closing.is_none() && self.may_close_pages(takes_over))
     }
 
-    /// Flushes for the pages that last changed before `time`.
+    /// Begins to close the pages that last changed before `time`, by flushing the data disk. [`Self::close_next_pages`]
+    /// continues after the flush.
     fn begin_closing(
         &mut self,
         now: Instant,

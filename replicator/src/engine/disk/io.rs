@@ -97,8 +97,9 @@ impl Engine {
             self.calm_until = Instant::ZERO;
         }
         let ended = match what {
-            // `ended` matters only for FUA writes that a flush waits for. One that only found the disk full arrives
-            // here as a plain write, and does not mean that the cache was lost.
+            // `ended` is passed to a shared flush that waits for this operation as its proof. That happens only for FUA
+            // writes. A FUA write that merely found the disk full is reported here as a plain write, and counts as a
+            // success for the flush, since it does not mean that the cache was lost.
             DiskOp::Write(_) | DiskOp::PeerWrite(_) => Ok(()),
             _ => result.as_ref().map(|_| ()).map_err(|error| *error),
         };
@@ -115,6 +116,7 @@ impl Engine {
         out: &mut Outbox,
     ) {
         match what {
+            // The operation timed out earlier, and its owner got an error then.
             DiskOp::Late => {}
             DiskOp::Write(key) => self.on_local_write(key, done(result), out),
             DiskOp::DurableWrite(key) | DiskOp::WriteFlush(key) => {
@@ -195,6 +197,7 @@ impl Engine {
         self.disk.stall.note_meta_answer(self.now, &self.disk.ops);
         match result {
             Ok(reply) => self.on_meta(then, reply, out),
+            // A bad sector need not fail the attach: the loader decides whether it can do without these pages.
             Err(DiskError::Io) if then == MetaThen::Load && self.disk.attaching.is_some() => {
                 if let Some(loader) = self.disk.attaching.as_mut().and_then(Attaching::loader) {
                     loader.feed_unreadable();
@@ -204,6 +207,7 @@ impl Engine {
             Err(error) if self.disk.state == AttachState::Attaching => {
                 self.refuse_attach(AttachError::Disk(error), out);
             }
+            // Any other failure takes the replica out of use. Work that waited for this write is ended, too.
             Err(error) => {
                 crate::rare!("a metadata write fails");
                 if then == MetaThen::Closed {
@@ -340,6 +344,8 @@ impl Engine {
 
     // --- The samples -------------------------------------------------------------------------
 
+    /// A write of the samples has ended. Submits the writes that waited for it, and completes the FUA writes that were
+    /// held back. If it failed, they all fail.
     fn on_samples_recorded(&mut self, result: Result<(), DiskError>, out: &mut Outbox) {
         let Some(sampler) = &mut self.disk.sampler else {
             return;
@@ -374,7 +380,8 @@ impl Engine {
         self.submit_ready(out);
     }
 
-    /// The write that opens pages has ended. If it failed, so has the replica.
+    /// The write that zeroes pages of the map on disk has ended; it must precede any write to their blocks. If it
+    /// failed, so has the replica, and the writes that waited fail.
     fn on_map_opened(&mut self, result: Result<(), DiskError>, out: &mut Outbox) {
         let Some(integrity) = &mut self.disk.integrity else {
             return;
@@ -388,6 +395,7 @@ impl Engine {
         self.submit_ready(out);
     }
 
+    /// Submits the operations whose pages of the integrity map are ready, and requests the pages that others need.
     fn submit_ready(&mut self, out: &mut Outbox) {
         let ready = self.disk.integrity.as_mut().map(|it| it.take_ready());
         for (op, command) in ready.into_iter().flatten() {
@@ -405,7 +413,7 @@ impl Engine {
 
     fn on_map_flush(&mut self, result: Result<(), DiskError>, out: &mut Outbox) {
         if let Err(error) = result {
-            // The disk tells only this flush that it has lost its cache (promise 6).
+            // The disk reports a lost cache only once, so this error must fail the replica (promise 6).
             self.fail_local_disk(error, out);
         }
         self.disk
@@ -428,15 +436,18 @@ impl Engine {
         self.disk.stall.report_silence(self.now, out);
     }
 
+    /// Gives up a hanging disk where another replica can serve instead. Otherwise it does nothing, and guests keep
+    /// waiting.
     fn act_on_late_ops(&mut self, out: &mut Outbox) {
         if !self.disk.is_attached() {
-            // The replica has failed or is being closed. Guests of the only replica still wait for it.
+            // The replica has failed or is being closed. If it is the only one in sync, its guests keep waiting, since
+            // a late write may still land.
             crate::rare!("a failed disk still hangs");
             if !self.authority.is_primary_alone_in_sync() {
                 self.give_up_disk_ops(out);
             }
         } else if self.authority.is_active() {
-            // No guest needs a disk that the view leaves out.
+            // A Primary can give up its disk if the view does not list it as in sync, or if the peer can serve instead.
             if !self.authority.own_in_sync() || self.can_go_on_without_disk() {
                 crate::rare!("a Primary leaves its hanging disk (R18)");
                 self.fail_local_disk(DiskError::Timeout, out);
@@ -481,7 +492,8 @@ impl Engine {
         greeting || seen.zip(since).is_some_and(|(seen, since)| seen > since)
     }
 
-    /// Makes the peer show whether its disk works, before this disk is late: a peer that owes nothing proves nothing.
+    /// Tests the peer's disk once the local disk has been silent for a while, so that the result is known before the
+    /// timeout. An idle peer would otherwise show no sign of life.
     fn probe_peer_disk(&mut self, out: &mut Outbox) {
         let is_needed = self.authority.is_active()
             && self.disk.is_doubtful(self.now, &self.config)

@@ -1,7 +1,9 @@
-//! The end of an attach: what the metadata that were read say about the replica, and what is recorded of that.
+//! The last step of an attach: decides from the metadata that were read whether the replica can be used, and records
+//! the result in its superblock.
 //!
-//! `judge` decides and changes nothing; after it the replica is taken over and recorded. Invariant: nothing is written
-//! to metadata that are refused, except that they were put back to an older state.
+//! `judge` decides and changes nothing; afterwards the replica is installed in the engine, and its superblock is
+//! written. Invariant: refused metadata are not written to, except for a flag which says that they were restored from
+//! an older state.
 //!
 //! Disks or metadata are *put back* when they are restored from a snapshot or backup. A replica is *doubted* if its
 //! metadata were put back or a disk is not the one that they name: it is attached, but every block must be compared
@@ -44,11 +46,11 @@ struct Judgement {
     row: Option<VolumeRow>,
     /// Size in blocks of the newest view that this node has recorded, else that of the metadata.
     reaches: BlockCount,
-    /// The disks that the replica knows from now on.
+    /// The disk identities that the replica keeps in memory from now on.
     devices: Vec<DeviceIdentity>,
-    /// The disks that its metadata name from now on, unless the replica is doubted.
+    /// The disk identities that are written to the superblock, unless the replica is doubted.
     recorded: Vec<DeviceIdentity>,
-    /// A disk that is not the one the metadata know.
+    /// A disk that is not the one recorded in the metadata.
     other: Option<OtherDevice>,
     /// The metadata were put back to an older state, and the disks most likely, too.
     put_back: bool,
@@ -72,8 +74,9 @@ impl Judgement {
 impl Engine {
     /// All metadata were read: attaches the replica, or refuses it.
     ///
-    /// Every block may count as marked now, which takes 330 MiB of bitmap pages for a volume of 10 TiB. So this writes
-    /// one request of them at a time, and is called again after each until the rest fits into one.
+    /// Recovery may have marked every block, which takes 330 MiB of bitmap pages for a volume of 10 TiB. So this
+    /// function writes one request's worth of pages at a time, and is called again after each request until the rest
+    /// fits into one.
     pub(super) fn finish_load(&mut self, out: &mut Outbox) {
         let Some(Attaching { request, stage }) = self.disk.attaching.take() else {
             return;
@@ -157,7 +160,8 @@ impl Engine {
         }
         // Only volumes of the view count: one that waits to join may have had any disk.
         let known = &superblock.devices[..volumes.min(superblock.devices.len())];
-        // A disk that was judged by its content must not inherit an identity: the disk that has it may return, stale.
+        // A disk that reports no identity normally keeps the recorded one. That is not done if samples were used to
+        // recognise it: it may be a copy, and the original could later return with stale data and match that identity.
         let inherited = if self.disk.sampler.is_some() {
             &[]
         } else {
@@ -206,7 +210,8 @@ impl Engine {
             true => UncleanEnd::Host,
             false => UncleanEnd::Process,
         });
-        // Most likely the disk holds the same data: if it was only moved, comparing costs reads, not writes.
+        // `coarse` makes the next resync compare digests before it copies. A doubted disk most likely holds the same
+        // data, for example if it was only moved, so this saves writes.
         self.disk.coarse = superblock.bits_coarse || doubted || judged.reverted || judged.unvouched;
         let heard_of = superblock
             .last_view
@@ -285,8 +290,8 @@ impl LocalDisk {
         Some(pages.collect())
     }
 
-    /// Whether the replica counts as failed, whatever its metadata say. What this process last told the voter store is
-    /// newer than what that has recorded.
+    /// Whether the replica counts as failed, whatever its metadata say. If this process has sent the voter store an
+    /// update, that takes precedence over the stored value in `request`.
     fn is_marked_failed(&self, request: &AttachRequest) -> bool {
         let known = self
             .marked_failed
@@ -304,6 +309,9 @@ impl LocalDisk {
         out: &mut Outbox,
     ) {
         let doubted = judged.is_doubted();
+        // A new replica (`Successor`) does not inherit its predecessor's failure. A replica that `Returned` after
+        // another one was attached counts as failed, since its record in the voter store is gone. If it is the
+        // `OnlyCopy`, it must stay usable, and counts as after a power cut instead.
         let failed = match judged.arrival {
             Arrival::Known => self.is_marked_failed(request) || judged.reverted,
             Arrival::Successor | Arrival::OnlyCopy => false,
@@ -311,6 +319,7 @@ impl LocalDisk {
         };
         let may_differ = doubted || judged.unvouched || request.filled || request.reverting;
         let incarnation = config.incarnation;
+        // This process may have declared a failed replica in sync again, while its disk missed that superblock write.
         let missed_state = self.failure.missed_state().filter(|_| !doubted);
         // With only one valid superblock copy, the attach completes after the second write below.
         let then = match judged.one_copy {
@@ -334,7 +343,8 @@ impl LocalDisk {
                     superblock.sequence = superblock.sequence.max(request.known.written);
                 }
                 superblock.row = judged.row.filter(VolumeRow::is_several);
-                // As long as writes of an earlier boot are missing, the next attach must find that out, too.
+                // An open superblock with another boot's id means that unflushed writes may be lost. The id is updated
+                // only if none are, so that the next attach still detects such a loss.
                 if judged.arrival == Arrival::OnlyCopy {
                     superblock.forget_boot();
                 } else if !judged.lost_volatile {
@@ -364,8 +374,9 @@ impl LocalDisk {
             out,
         );
         if judged.one_copy {
-            // The other copy, too, before this node remembers the age. A lone copy is believed if it is one write older
-            // than remembered (`is_put_back`), and a backup of the one found here must be older than that.
+            // Write the other superblock copy, too, before the voter store records the sequence. A lone copy is
+            // believed if it is one write older than remembered (`is_put_back`), and a backup of the one found here
+            // must be older than that.
             self.record(now, |_| {}, MetaThen::Attached, out);
         }
     }
@@ -386,8 +397,8 @@ fn conversion(found: &Recovered, request: &AttachRequest, out: &mut Outbox) -> O
     Some(conversion)
 }
 
-/// Whether the metadata give no reason to think that blocks have changed without their checksums. If they have, good
-/// data would be refused.
+/// Whether the metadata give no reason to think that blocks have changed without their checksums. With stale checksums,
+/// reads of good data would fail.
 fn is_integrity_map_valid(superblock: &Superblock) -> bool {
     let is_failed = superblock.state == ReplicaState::Failed;
     superblock.map_era != 0 && !is_failed && !superblock.is_new()

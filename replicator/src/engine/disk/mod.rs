@@ -53,7 +53,8 @@ pub(crate) struct LocalDisk {
     state: AttachState,
     attaching: Option<Attaching>,
     replica: Option<Replica>,
-    /// It outlives its replica until the next attach, since operations under way use it.
+    /// The block checksums; `None` if they are not enabled. They stay after a detach until the next attach, since
+    /// operations under way still use them.
     integrity: Option<Box<Integrity>>,
     /// The result of comparing the disks of the next attach with the sample sectors in their metadata.
     evidence: Option<Evidence>,
@@ -78,9 +79,11 @@ pub(crate) struct LocalDisk {
     /// Decides whether a FUA write is sent to the device as such, or as a write and a flush. `None`: always the latter,
     /// unless the devices are write-through.
     fua_trial: Option<Box<FuaTrial>>,
+    /// The one device flush in flight, and the operations that wait for it or for the next one.
     shared_flush: SharedFlush,
     /// Times the operations under way, to detect a disk that hangs.
     stall: Stall,
+    /// All operations that the executor has not completed yet.
     ops: PendingOps,
     /// The counters of metadata writes and checksum errors. The engine keeps all others.
     counters: Counters,

@@ -11,6 +11,9 @@
 //! guests. A *view* is the numbered, majority-agreed record of which node is Primary and which replicas are in sync. An
 //! *Add* is the view change that lists a replica as in sync. A *flush round* flushes the local disk and, by a barrier,
 //! the peer's.
+//!
+//! The file also has the methods of `LocalDisk` that submit and end operations. Several purposes mention the *integrity
+//! map*, which stores a checksum of each block, and a *growth run*, one attempt at an online resize.
 
 use super::LocalDisk;
 use super::integrity::Run;
@@ -40,7 +43,7 @@ pub(crate) enum DiskOp {
     RoundFlush(WriteEpoch),
     /// A replicated write.
     PeerWrite(Key),
-    /// The same, but durable when it completes.
+    /// A replicated write with FUA: it is durable when it completes.
     PeerDurableWrite(Key),
     /// The flush that makes a replicated FUA write durable.
     PeerWriteFlush(Key),
@@ -258,7 +261,7 @@ impl PendingOps {
         waiting
     }
 
-    /// Notes that an operation which has waited uses these devices.
+    /// Updates the devices of a flush that has waited, since a volume may have been added meanwhile.
     pub(super) fn set_devices(&mut self, key: Key, devices: Devices) {
         if let Some(Op::Disk { on, .. }) = self.table.get_mut(key) {
             *on = devices;
@@ -488,7 +491,7 @@ pub(crate) enum MetaThen {
     TargetRecorded(SessionId),
     /// Pages of the bitmap are durable.
     BitmapPages,
-    /// It is recorded that this replica lacks nothing any more.
+    /// The superblock records that this Secondary has every write that its Primary has acknowledged.
     WholeRecorded(SessionId),
     /// The Primary's replica has recorded that this Add begins (R19).
     AddBegun(ViewNumber),
@@ -501,11 +504,11 @@ pub(crate) enum MetaThen {
     OwnTargetRecorded,
     /// "In sync from this view on" is recorded of this Primary's own replica.
     OwnReturnRecorded(ViewNumber),
-    /// The protocol that this replica answers for is recorded.
+    /// This Secondary's superblock records the replication protocol (A, B or C) under which it now receives writes.
     ProtocolRecorded(ReplicationProtocol, SessionId),
     /// "Only this disk may have some acknowledged writes" is recorded, by the change with this number.
     AheadRecorded(u64),
-    /// It is recorded that this replica's data are given up.
+    /// The superblock records that this replica's data are discarded, as `invalidate` has ordered.
     Invalidated,
     /// Some pages of the larger bitmap are written, for the growth with this number.
     GrowPages(u64),

@@ -35,13 +35,13 @@ pub(crate) struct Replica {
     pub(super) writeback: Writeback,
     /// The replica was last open in another boot and was not closed: writes that completed without a flush may be lost.
     pub(crate) lost_volatile: bool,
-    /// It was the Primary's since it was attached or last equal to the peer. So it may have marks that the peer lacks,
-    /// and that are not durable yet.
+    /// This node has served as Primary since the replica was attached, or was last equal to the peer's. So the replica
+    /// may have marks that the peer lacks, and that are not durable yet.
     pub(super) has_served: bool,
     /// The replica was closed cleanly before a new voter store attached it for the first time. So its disk has every
     /// write up to the superblock's `last_view`.
     pub(crate) was_closed: bool,
-    /// What the attach has found, unless the replica had been closed in order.
+    /// Whether the process or the host died during the replica's previous use. `None`: it was closed cleanly.
     pub(crate) unclean_end: Option<UncleanEnd>,
     /// Size of all data devices in blocks, as last measured.
     pub(super) device: BlockCount,

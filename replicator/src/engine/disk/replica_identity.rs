@@ -1,9 +1,9 @@
 //! Decides whether a replica may be attached where this node had another one. A disk that was swapped by mistake must
 //! not pass for the replica that the view counts on, and a dead disk must not block its replacement.
 //!
-//! The view names replicas by id, so a new one inherits nothing: the peer treats it as a stranger, the view leaves it
-//! out, and everything is copied to it (`replication/handshake.rs`). Invariant: attaching a replica never hides that
-//! another one alone holds acknowledged writes.
+//! The view names replicas by id, so a new one inherits nothing: the peer does not trust it, the view leaves it out,
+//! and everything is copied to it (`replication/handshake.rs`). Invariant: attaching a replica never hides that another
+//! one alone holds acknowledged writes.
 //!
 //! A *view* is the numbered, majority-agreed record of which node is Primary and which replicas are in sync. The *voter
 //! store* is this node's quorum state, a file on the host's root disk.
@@ -32,7 +32,8 @@ pub struct KnownReplicas {
     pub forced: bool,
     /// How often the superblock of the replica attached last was written, at least.
     pub written: u64,
-    /// What the disk of the replica attached last may have lost, if it has failed since.
+    /// What the replica attached last may have lost from its disk's volatile cache. `None`: no such failure is
+    /// recorded.
     pub cache_lost: Option<CacheLoss>,
 }
 
@@ -82,6 +83,7 @@ impl KnownReplicas {
             _ if blank && self.only_copy && !named => Err(AttachError::OnlyCopyMissing),
             None => Ok(Arrival::Known),
             Some(_) if blank => Ok(Arrival::Successor),
+            // The replica holds data, but is neither the last one attached nor the one in the view: a wrong disk.
             Some(_) => Err(AttachError::OtherReplica),
         }
     }

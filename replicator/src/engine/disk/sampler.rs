@@ -40,17 +40,21 @@ const BURST: u32 = 3;
 pub(super) struct Sampler {
     replica: ReplicaId,
     volumes: Vec<VolumeSamples>,
-    /// The records that a crash could leave, oldest first. The last `writing` of them are on their way.
+    /// The records that could be on the disk after a crash, oldest first. The last `writing` of them are still being
+    /// written.
     records: VecDeque<Slots>,
     writing: usize,
     /// Writes that contradict one of `records`; bounded by the engine's operations in flight.
     waiting: Vec<(Key, DiskCommand)>,
-    /// Durable writes that have ended, and wait for a record that shows data; bounded likewise.
+    /// FUA writes that have completed on an anonymous disk, but are not reported until a record distinguishes the disk
+    /// from a blank one. They are bounded like `waiting`.
     held: Vec<Key>,
     /// The volumes can claim more than the newest record does.
     has_unrecorded_samples: bool,
+    /// [`INTERVAL_ANONYMOUS`] if any disk lacks a unique identity, else [`INTERVAL`].
     interval: Duration,
-    /// The time until which the records so far have used up their rate.
+    /// The rate limit for records. Each record moves this time on by `interval`, and the next one is allowed [`BURST`]
+    /// intervals before it.
     paced_until: Instant,
 }
 
@@ -73,6 +77,7 @@ fn writes<'c>(
     })
 }
 
+/// Whether `command` would change a sector so that its sample in `record` no longer matches.
 fn contradicts(row: &VolumeRow, command: &DiskCommand, record: &Slots) -> bool {
     writes(row, command).any(
         |(place, write)| matches!(record.get(place), Some(Some(slot)) if write.contradicts(slot)),
@@ -133,7 +138,7 @@ impl Sampler {
         !self.waiting.is_empty()
     }
 
-    /// A write has ended well.
+    /// Notes that a write has succeeded. `is_durable`: it had FUA, so its samples need no flush.
     pub(super) fn end_write(&mut self, op: Key, is_durable: bool) {
         for volume in &mut self.volumes {
             self.has_unrecorded_samples |= volume.end_write(op, is_durable);
@@ -209,7 +214,8 @@ impl LocalDisk {
         rejected.map(|(place, _)| place).collect()
     }
 
-    /// Makes the disks of the first `count` volumes the replica's. Returns whether there is anything to record.
+    /// Accepts the present disks of the first `count` volumes as the replica's own, even if they did not match their
+    /// old samples. Returns whether there is anything to record.
     pub(super) fn accept_samples(&mut self, count: usize) -> bool {
         let Some(sampler) = &mut self.sampler else {
             return false;
@@ -223,7 +229,8 @@ impl LocalDisk {
         sampler.has_unrecorded_samples
     }
 
-    /// Returns the command if it may go on now. Otherwise [`Sampler::end_record`] returns it.
+    /// Returns the command if it may be submitted now. A write that contradicts a recorded sample waits instead, and
+    /// [`Sampler::end_record`] returns it once a record without that sample is durable.
     pub(super) fn admit_to_samples(
         &mut self,
         now: Instant,
@@ -237,7 +244,8 @@ impl LocalDisk {
         };
         for (place, write) in writes(row, &command) {
             let volume = VolumeSamples::at(&mut sampler.volumes, place);
-            // A volume that joins is zeroed before any record names its disk.
+            // A write implies that the disk is accepted. That matters for a volume that is being added, which is zeroed
+            // before the metadata name its disk.
             sampler.has_unrecorded_samples |= volume.accept();
             volume.begin_write(op, &write);
         }

@@ -1,17 +1,17 @@
 //! One flush of the disk runs at a time; requests that arrive meanwhile share the next one.
 //!
 //! A disk reports a failed flush only once. What it had in its cache may be lost, yet the next flush succeeds and
-//! proves nothing (promise 6). If flushes ran side by side, a successful one could be reported before the failed
-//! one, and lost data would count as durable. One after the other, this cannot happen; and one flush serves any
-//! number of guests, peers and rounds.
+//! proves nothing (promise 6). If flushes ran side by side, a successful one could be reported before the failed one,
+//! and lost data would count as durable. One after the other, this cannot happen; and one flush serves any number of
+//! requests.
 //!
 //! So on a disk with a cache, a write that must be durable (FUA) is a plain write that then waits for the next shared
-//! flush, on the Primary and on the Secondary, unless it has the disk to itself (`fua.rs`).
+//! flush, on the Primary and on the Secondary, unless no other write is in flight or unflushed (`fua.rs`).
 //!
 //! Metadata writes do flush on their own, possibly on the same disk. They cannot wait for the shared flush, since
 //! guests' writes may wait for them. Durable writes (`write_through.rs`, `fua.rs`) may flush, too. So a flush is
-//! believed only after all such writes beside it have ended well. Another good copy does not help: it may be lost
-//! before the write is answered.
+//! believed only after all such writes beside it have ended well. Until then it is *unproven*. This also applies while
+//! the peer has a good copy, since that copy may be lost before the write is answered.
 
 use super::LocalDisk;
 use super::ops::{DiskOp, PendingOps};
@@ -39,10 +39,10 @@ pub(crate) struct SharedFlush {
 /// Whether completed plain writes may be in a volatile cache.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Cache {
-    /// They may, also those of an earlier process.
+    /// The cache may hold writes. This is the initial state, since an earlier process may have left some.
     #[default]
     Dirty,
-    /// The flush under way covers them all.
+    /// The flush under way covers all completed writes.
     Flushing,
     Clean,
 }
@@ -87,14 +87,15 @@ impl SharedFlush {
         self.unproven || !self.concurrent_fua_writes.is_empty()
     }
 
-    /// Whether a flush has waited for the operation on data that ends now.
+    /// Called when the data operation `op` ends. Returns whether it is a FUA write that an unproven flush waits for,
+    /// and removes it from that list.
     pub(super) fn take_concurrent_fua_write(&mut self, op: Key) -> bool {
         let at = self.concurrent_fua_writes.iter().position(|it| *it == op);
         at.map(|at| self.concurrent_fua_writes.swap_remove(at))
             .is_some()
     }
 
-    /// Whether a flush has waited for the metadata operation that ends now.
+    /// Called when a metadata operation ends. Returns whether an unproven flush waits for it, and clears that flag.
     pub(super) fn take_unproven(&mut self) -> bool {
         core::mem::take(&mut self.unproven)
     }
@@ -108,7 +109,7 @@ impl SharedFlush {
         }
         let mut ended = core::mem::take(&mut self.served_ops);
         // After a failure, operations that wait fail as well: the next flush would not report it again. Operations that
-        // were given up need no flush.
+        // have timed out (`DiskOp::Late`) need no flush.
         self.waiting.retain(|&op| {
             let over = failed || matches!(ops.disk_op(op), Some((DiskOp::Late, _)));
             if over {

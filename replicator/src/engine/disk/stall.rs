@@ -8,8 +8,8 @@
 //!   reports its end. Until then the device is neither closed nor attached again. Guests do not wait for it:
 //!   nothing writes to a failed replica, so its blocks need no lock.
 //! * The only replica waits. An error would be wrong, since the write may land a second later.
-//! * A Secondary reports it and ends the session, so that the Primary goes on without it. It has not failed: when
-//!   its disk has answered it greets again, and gets what it missed.
+//! * A Secondary reports it and ends the session, so that the Primary goes on without it. It has not failed: when its
+//!   disk has answered it reconnects, and gets what it missed.
 //!
 //! A disk that completes other operations meanwhile is slow rather than hung, and a flush has to write back a
 //! whole cache: both get [`Engine::SLOW_DISK_TIMEOUTS`] times as long. So does a durable write to a disk with a cache.
@@ -179,15 +179,16 @@ impl DeviceWatch {
 struct SignsOfLife {
     session: SessionId,
     asked: Instant,
-    /// Id of these reads. Each time another one is used, always lower than that of a read for a guest (`Key::to_u64`).
+    /// The id of these reads. Each probe uses a new one. It fits in 32 bits, which the id of a guest's read never does
+    /// (`Key::to_u64`).
     id: u32,
     /// Number of reads that have not succeeded yet.
     missing: usize,
 }
 
 impl SignsOfLife {
-    /// Takes the answer to read `id`, and returns whether it was the last one missing. A late answer to reads of before
-    /// does not count: another volume's disk may hang, and would pass for one that answers.
+    /// Takes the answer to read `id`, and returns whether it was the last one missing. A late answer to an earlier
+    /// probe does not count: another volume's disk may hang, and would pass for one that answers.
     fn take(&mut self, id: u32) -> bool {
         // A broken peer may answer more often than it was asked.
         let counts = id == self.id && self.missing > 0;
@@ -202,11 +203,13 @@ pub(crate) struct Stall {
     /// One for each volume.
     devices: Vec<DeviceWatch>,
     meta: OpTimes,
+    /// When the metadata device was last seen to complete a request of any program.
     meta_busy_at: Instant,
     /// Since when an operation has been late.
     late_since: Option<Instant>,
     /// An operation is still late after its grace time, and nothing can be done but wait.
     silent: bool,
+    /// The latest probe of the peer's disks.
     signs: Option<SignsOfLife>,
     /// When the peer's disk has last failed. The same cause may hit what was under way here.
     peer_failed_at: Option<Instant>,
@@ -281,7 +284,8 @@ impl Stall {
     }
 
     pub(super) fn note_meta_answer(&mut self, now: Instant, ops: &PendingOps) {
-        // The metadata may share a device with data that have waited behind their flush.
+        // The metadata may share a device with the data. Reads and writes that began after this metadata write may then
+        // have waited behind its flush, so their device counts as busy until now, and not as hung.
         for device in &mut self.devices {
             if self.meta.oldest() < device.data.oldest() {
                 device.busy_at = now;
@@ -459,7 +463,8 @@ impl LocalDisk {
     fn late_deadline(&self, now: Instant, config: &EngineConfig) -> Option<Instant> {
         match self.stall.late_since {
             None => self.late_at(config),
-            // After that only other inputs can change anything, and each of them leads to a check.
+            // No timer is needed after the grace time: only another input can change the situation, and every input is
+            // followed by a check.
             Some(since) => Some(since.plus(Engine::LATE_GRACE)).filter(|at| *at > now),
         }
     }

@@ -26,8 +26,9 @@ use crate::types::{
 };
 
 impl LocalDisk {
-    /// Blocks that the replica has durably, at least those of the volumes. A Primary that already knows a view
-    /// with larger volumes writes only to these.
+    /// The capacity of the replica in blocks: what both its metadata and its devices cover. This can exceed the volume
+    /// size that this node knows, since the Primary may learn of a resize first; its writes are checked against this
+    /// limit.
     pub(crate) fn replica_blocks(&self) -> BlockCount {
         let replica = self.replica.as_ref();
         replica.map_or(BlockCount(0), |it| it.bitmap.size().min(it.device))
@@ -54,6 +55,7 @@ impl LocalDisk {
             let beyond = BlockRange::between(BlockIndex(volume.0), BlockIndex(bitmap.size().0));
             if bitmap.any_in(beyond) {
                 bitmap.clear(beyond);
+                // These blocks need no flush, so the clearing is settled at once.
                 bitmap.begin_settle();
                 bitmap.end_settle();
             }
@@ -222,7 +224,8 @@ impl LocalDisk {
         }
     }
 
-    /// For how long guests must have been idle before a long log is emptied.
+    /// For how long guests must have been idle before a long log is emptied. A log of at least the default size
+    /// prefetches extents, and is kept longer. A smaller one was configured to keep the resync after a crash short.
     pub(crate) fn log_idle_time(&self) -> Duration {
         match &self.replica {
             Some(replica) if replica.activity_log.prefetches_extents() => Engine::LOG_WARM_FOR,

@@ -1,11 +1,11 @@
-//! Durable writes on disks without a volatile cache, where they cost no more than plain ones.
+//! Makes every write durable at once if the disks have no volatile cache, where that costs no more than a plain write.
 //!
 //! If both replicas are on such disks, the Primary treats each write as one with FUA, and each node has its disk write
-//! it durably instead of flushing afterwards. Such writes leave nothing for a guest's FLUSH to do (`Coverage`).
+//! it durably instead of flushing afterwards. A guest's FLUSH can then be answered without a round trip to the peer.
 //!
 //! Safety rests on FUA alone, never on what is known of a disk: if a cache appears, these writes become slower and stay
-//! durable. The kernel may then flush for them, so a failed one counts as a failed flush (`shared_flush.rs`). For that
-//! reason the last replica, which must outlive a failed write, gets none.
+//! durable. The kernel may then flush for them, so a failed one counts as a failed flush (`shared_flush.rs`). A failed
+//! flush takes a replica out of use, which the only replica in sync cannot afford, so this mode needs both replicas.
 //!
 //! Durable writes do not wait for each other. If such a flush loses the cache, a write beside it may be answered with
 //! the peer's copy alone, just before the failure takes this replica out.
@@ -20,7 +20,8 @@ use crate::engine::Engine;
 use crate::types::slab::Key;
 use crate::types::{Instant, OpId, Places, ReplicationProtocol};
 
-/// The highest byte of `Hello::unmaps` is no volume's. Older versions ignore it, and send 0 or 255.
+/// The highest byte of `Hello::unmaps` stands for no volume, and carries hints about the disks. Older versions ignore
+/// it, and send 0 or 255.
 const HINT_MASK: u64 = 0xff << 56;
 const HINT_WRITE_THROUGH: u64 = 1 << 56;
 
@@ -29,7 +30,8 @@ impl Engine {
     /// still durable. An executor that has ever passed `true` must honour [`Self::is_durable_write`].
     pub fn set_write_through(&mut self, write_through: bool) {
         if core::mem::replace(&mut self.disk.write_through, write_through) != write_through {
-            // The next pump tells the peer.
+            // Turn off the fast path that skips the engine's periodic checks, so that a Secondary reports the change
+            // after the next input.
             self.calm_until = Instant::ZERO;
         }
     }
@@ -50,7 +52,7 @@ impl Engine {
     /// Whether this Primary can do without its disk if a durable write fails, and every write waits for the peer anyway.
     pub(crate) fn may_write_durably(&self) -> bool {
         self.is_mirrored()
-            // During an Add this is still the last replica.
+            // Until an Add is committed, this replica is still the only one in sync.
             && self.authority.peer_in_sync()
             && self.protocol_now() == ReplicationProtocol::C
     }

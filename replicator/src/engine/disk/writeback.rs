@@ -3,10 +3,11 @@
 //! A million scattered marks on 64 TiB dirty 1.8 GiB of pages. Metadata requests are carried out in order, and guests'
 //! writes wait for those of the activity log, so only one slice is ever ahead of them.
 //!
-//! While a replica is attached, no record has to wait for all pages (promise 4). A mark for a write of this node is
-//! covered by the activity log until its page is written (`tracking.rs`). A mark from the peer is durable there until
-//! both replicas hold the block. A cleared mark that stays on the disk only causes a needless copy after a crash. The
-//! exceptions wait: an attach and a detach ([`surplus`]), and the base after a full resync has begun
+//! While a replica is attached, no superblock write has to wait for all pages, since every differing block stays
+//! tracked (promise 4 in docs/dev/rules.md). A mark for a write of this node is covered by the activity log until its
+//! page is written (`tracking.rs`). A mark from the peer is durable there until both replicas hold the block. A cleared
+//! mark that stays on the disk only causes a needless copy after a crash. Only three steps wait for all pages: an
+//! attach, a detach ([`surplus`]), and recording the bitmap's base after a full resync has begun
 //! (`resync/bitmap_base.rs`).
 //!
 //! A *slice* is the pages of one metadata request. A *record* is a write of the superblock. A page is *grown* if it has
@@ -23,13 +24,14 @@ use crate::engine::{Engine, Outbox};
 use crate::meta::{Bitmap, BitmapPageNr};
 use crate::types::Instant;
 
-/// Runs of neighbouring pages in a slice. Each is a write of its own, and on a rotating disk a seek.
+/// Most runs of adjacent pages in a slice. Each is a write of its own, and on a rotating disk a seek.
 const SLICE_RUNS_MAX: usize = 32;
 
 /// Progress of the writeback of one replica.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Writeback {
-    /// Where the next slice begins; `None`: nobody has asked for the pages that are dirty now.
+    /// The page at which the next slice begins. `None`: no writeback is running, and dirty pages wait for
+    /// [`LocalDisk::begin_writeback`].
     next: Option<BitmapPageNr>,
     /// Requests for bitmap pages that are under way.
     requests: usize,
@@ -56,7 +58,8 @@ impl Writeback {
     }
 }
 
-/// Pages in one request. Those of a coarse bitmap stand for more blocks, and take that much longer to encode.
+/// Most pages in one request. If a bit on disk covers several blocks, the pages stand for more blocks, and take that
+/// much longer to encode.
 fn pages_max(bitmap: &Bitmap) -> usize {
     (Engine::META_PAGES_MAX >> bitmap.granularity().shift()).max(1)
 }

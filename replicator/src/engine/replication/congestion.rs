@@ -1,4 +1,5 @@
-//! A peer that falls behind under protocol A: how far it may, and what happens beyond that.
+//! Limits how far the peer may lag behind the Primary under the asynchronous protocol A, and applies the configured
+//! congestion policy beyond that limit.
 //!
 //! Guests are answered before the peer has their writes, so a slow link or disk shows as a lag. Beyond its limits
 //! guests wait for the peer, or it is *left behind*: the controller is asked for a view without it, and guests go on
@@ -50,7 +51,8 @@ pub(crate) struct Congestion {
     leaving: Option<SessionId>,
     /// When the peer was left behind; `None` while it is not.
     since: Option<Instant>,
-    /// Longest duration of the present or the last pause.
+    /// The maximum length of the present or the last *pause*, the time for which the peer is left behind before its
+    /// resync begins.
     pause: Duration,
     /// Guests go at the peer's pace until it has nearly everything, because it is about to take over.
     hurried: bool,
@@ -63,8 +65,8 @@ impl Congestion {
     const PAUSE_MIN: Duration = Duration::from_secs(5);
     /// Longest time for which a slow peer is left behind.
     const PAUSE_MAX: Duration = Duration::from_secs(300);
-    /// This many late writes leave hardly any room for more. Small writes reach it long before the bytes that the
-    /// terms allow.
+    /// This many late writes leave hardly any room for more. Small writes reach this count long before they reach the
+    /// byte limit of the terms.
     const MANY: usize = Engine::WRITES_MAX / 8 * 7;
     /// How old a write may be that only this disk has, while guests are slowed down for a takeover.
     const HURRIED_AGE: Duration = Duration::from_millis(250);
@@ -108,8 +110,9 @@ impl Congestion {
         }
     }
 
-    /// Slows guests down, under protocol B, too, so that the peer soon has nearly everything; they are not held. Only
-    /// then can the rest be made durable in a moment (`Quiesce`).
+    /// Turns the preparation for a handover on or off. While `hurried`, guests are slowed down (also under protocol B)
+    /// but not stopped, until the peer has nearly everything. The final flush, during which guests are held, is then
+    /// short.
     pub(crate) fn hurry(&mut self, config: &EngineConfig, hurried: bool) {
         self.hurried = hurried;
         self.is_old &= self.bounds_age(config);
@@ -156,7 +159,8 @@ impl Congestion {
         }
     }
 
-    /// Lets a write wait for the lag, if that is all that keeps it from being answered, as far as is known here.
+    /// Queues a write that is ready to be answered early, if the lag is at its limit. It is answered when the lag
+    /// shrinks.
     pub(crate) fn wait_for_lag(
         &mut self,
         config: &EngineConfig,
@@ -273,7 +277,7 @@ impl Engine {
         ) || self.falls_behind_again()
     }
 
-    /// Whether the peer, on which the view counts, is further behind than it may be and should be removed.
+    /// Whether the peer, which the view lists as in sync, is further behind than it may be and should be removed.
     fn falls_behind(&self) -> bool {
         let terms = self.congestion.ahead_terms(&self.config);
         let session = self.peer.session_id();
@@ -393,7 +397,7 @@ impl Engine {
         }
     }
 
-    /// Whether this Primary's hello has the peer stay behind for now.
+    /// Whether this Primary's hello tells the peer that its resync is postponed, because a pause is running.
     pub(super) fn leaves_behind(&self) -> bool {
         self.authority.is_active() && self.congestion.since.is_some()
     }

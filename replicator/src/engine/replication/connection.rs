@@ -38,6 +38,7 @@ use crate::types::time::earliest;
 use crate::types::{InSync, Instant, ReplicationProtocol, SessionId, View};
 
 impl Engine {
+    /// Begins a session on a new connection, which replaces any earlier one.
     pub(crate) fn handle_link_up(&mut self, id: SessionId, version: u16, out: &mut Outbox) {
         self.end_session(CloseReason::Replaced, out);
         if !self.may_connect() {
@@ -96,10 +97,11 @@ impl Engine {
         (serves_from_own && self.now < until).then_some(until)
     }
 
-    /// Whether no operation from before this connection can still reach the disk (R14). A Primary that serves
-    /// alone always has operations of its guests under way: newer ones are tracked and locked as usual, so only
-    /// those from before the connection count. Any other node waits until nothing is under way; if it is Primary,
-    /// its guests are held and submit nothing. Not for a disk that the session does not touch.
+    /// Whether no operation from before this connection can still reach the disk (R14). A Primary that serves alone
+    /// always has operations of its guests under way: newer ones are tracked and locked as usual, so only those from
+    /// before the connection count. Any other node waits until nothing is under way; if it is Primary, its guests are
+    /// held and submit nothing. A Primary that serves from the peer's disk does not wait for its own, which the session
+    /// does not use.
     fn is_drained(&self) -> bool {
         if self.authority.is_active() && !self.strict() {
             !self.disk.ops().has_old()
@@ -116,7 +118,8 @@ impl Engine {
         (!changes || self.serves_without_own_disk()) && !self.authority.is_starting()
     }
 
-    /// Ends the session if `view` is held or has another Primary than the peer, whose writes this side takes.
+    /// Ends the session with a peer that acts as Primary, if the newer `view` names another Primary, or says that an
+    /// operator has stopped the resource (`held`).
     pub(crate) fn leave_superseded(&mut self, view: &View, out: &mut Outbox) {
         let superseded = self
             .peer
@@ -338,6 +341,8 @@ impl Engine {
             SyncDecision::Idle => {
                 self.report_lost_writes(rule, out);
                 self.report_unprepared(rule, out);
+                // A resync would make the peer inconsistent, so the controller must first drop it from the in-sync
+                // replicas.
                 if self.peer.waits_for_remove() && self.authority.is_active() {
                     out.push(Action::Event(Event::PeerBehind));
                 }
@@ -431,6 +436,7 @@ impl Engine {
         let Some(session) = &self.peer.session else {
             return;
         };
+        // `source`: this side is the Primary, and sends writes or resync data. `target`: this side receives them.
         let source = session.is_replicating() || self.peer.is_source();
         let target = session.is_replica();
         match message {
@@ -516,10 +522,13 @@ impl Engine {
                 self.on_prepare_protocol(protocol, out);
             }
             Message::ProtocolReady { protocol } if source => self.on_protocol_ready(protocol, out),
+            // From a Secondary, `Invalidate` asks to be removed from the view, so that it can discard its data. From a
+            // Primary, it says that a verify has disproved the assumed equality of the replicas.
             Message::Invalidate if source => self.request_peer_removal(out),
             Message::Invalidate if target => self.on_equality_refuted(out),
             Message::PrepareAdd { view } if target => self.on_prepare_add(view, out),
             Message::LeaveMarks { view } if target => self.on_leave_marks(view, out),
+            // The message does not fit this side's part in the session.
             _ => self.end_session(CloseReason::Protocol, out),
         }
     }
@@ -713,6 +722,7 @@ impl Engine {
         }
     }
 
+    /// When [`Self::tick_session`] has to run next, or a delayed hello may be sent.
     pub(crate) fn session_deadline(&self) -> Option<Instant> {
         let session = self.peer.session.as_ref()?;
         let timeout = self.config.timeout;

@@ -1,8 +1,8 @@
 //! Decides what two replicas do when they meet: one pure function, a table of named rules.
 //!
-//! The view says which replica is newest; nothing is inferred from identifiers. (DRBD infers it from sets of UUIDs,
-//! and needs 24 rules for that.) Each side applies the function to both hellos. Since all that it depends on is in
-//! the hellos, both sides reach mirrored decisions.
+//! The view says which replica is newest; nothing is inferred from identifiers. (DRBD infers it from sets of UUIDs, and
+//! needs 24 rules for that.) Each side applies the function, [`decide`], to both hellos. Since all that it depends on
+//! is in the hellos, both sides reach mirrored decisions.
 //!
 //! A *hello* is the first message on a replication connection, and its *claim* describes the sender's replica.
 //!
@@ -141,8 +141,9 @@ impl Rule {
     }
 }
 
-/// Decides what the side that sent `local` does with the side that sent `peer`, and by which rule. Both must mean the
-/// same volumes (`means_same_volumes`).
+/// Decides what the side that sent `local` does with the side that sent `peer`, and by which rule. The caller has
+/// checked that both hellos describe the same volumes. A hello's `active` is the view in which its sender serves as
+/// Primary, or `None` on a Secondary.
 pub fn decide(local: &Hello, peer: &Hello) -> (SyncDecision, Rule) {
     if peer.volume != local.volume || peer.node == local.node {
         return (SyncDecision::Refuse(SessionRefusal::Foreign), Rule::Foreign);
@@ -194,8 +195,8 @@ fn decide_pair(primary: &Hello, secondary: &Hello, side: Side) -> (SyncDecision,
     // A replica that the Primary's own view leaves out is no resync source, even while it is resynced from the peer.
     let own = primary.replica.as_ref();
     let Some(source) = own.filter(|_| primary.in_sync.contains(primary.node)) else {
-        // Only a peer on which the Primary's own view counts may serve for it (promise 3): with the replica that the
-        // view means, and with every acknowledged write (F12).
+        // Only a peer on which the Primary's own view counts may serve for it (promise 3): it must have the replica
+        // that the view names, and every acknowledged write, or guests would go on without noticing a loss (F12).
         crate::rare!("a Primary has no disk");
         // An unshared lineage exists only on this replica: another program wrote to its disk, or it served in a split
         // brain.
@@ -270,8 +271,9 @@ fn decide_pair(primary: &Hello, secondary: &Hello, side: Side) -> (SyncDecision,
     }
     let is_whole = target.data_generation.is_some() && !target.blank && !target.inconsistent;
     if is_listed_in_sync && !trusted && is_whole {
-        // Its node may have begun a takeover before it lost its voter store, and the seal with it. If that takeover is
-        // still decided, no other replica counts. So this one stays whole until the Primary's view leaves it out.
+        // The target's node may have begun a takeover, and then lost its quorum state, including the seal. If that
+        // takeover is still decided, no other replica counts. So this one stays whole until the Primary's view leaves
+        // it out.
         crate::rare!("a whole replica leaves before it is compared");
         return (SyncDecision::Idle, Rule::LeavesFirst);
     }
@@ -279,7 +281,8 @@ fn decide_pair(primary: &Hello, secondary: &Hello, side: Side) -> (SyncDecision,
     let to_copy = source.dirty_blocks.saturating_add(target.dirty_blocks);
     let is_brief = !sync.full && to_copy <= Engine::BRIEF_BLOCKS;
     if secondary.defers_resync && !is_brief && !is_listed_in_sync {
-        // Other resyncs go first. Until then the target stays whole, so it gets no new writes either.
+        // The Secondary lets the resyncs of other resources go first, unless this one is small. Until then the target
+        // stays whole, so it gets no new writes either.
         return (SyncDecision::Idle, Rule::AwaitsTurn);
     }
     (
@@ -301,7 +304,8 @@ fn matches_assume_clean(source: &ReplicaClaim, target: &ReplicaClaim) -> bool {
 /// Whether the target is only partly copied from this very source, so that it has no history of its own. If the source
 /// was promoted by force meanwhile, the marks still cover every difference, and the copy goes on.
 fn is_unfinished_copy(source: &ReplicaClaim, target: &ReplicaClaim) -> bool {
-    // That replica was served apart before the copying began (`role/split_brain.rs`).
+    // A lineage derived from the target's own id shows that it served in a split brain before the copying began
+    // (`role/split_brain.rs`).
     let has_own_lineage = target.data_generation == Some(Superblock::own_lineage(target.replica));
     target.inconsistent && !has_own_lineage && matches!(bitmap_base(source, target), Base::Same)
 }

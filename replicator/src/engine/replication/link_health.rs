@@ -24,7 +24,8 @@ use crate::types::{BLOCK_LEN, BlockRange, Instant};
 const RATE_MIN: u64 = 128 << 10;
 /// A session that has delivered this many bytes shows that the link works.
 const PROOF_BYTES: u64 = 256 << 10;
-/// Sessions must keep failing for this long before the link is blamed: a few resets in a row cost no copy.
+/// Sessions must keep failing for this long before the link is blamed: a few quick resets must not cause the peer's
+/// removal and a resync.
 const STALLED_AFTER: Duration = Duration::from_secs(2);
 /// Failures further apart than this are unrelated.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(120);
@@ -41,7 +42,7 @@ const EQUALISE_MIN: Duration = Duration::from_millis(100);
 pub(crate) struct LinkHealth {
     /// Bytes known to have crossed the link in the present session.
     delivered: u64,
-    /// The same, when the last ping was sent.
+    /// The value of `delivered` when the last ping was sent.
     delivered_at_ping: u64,
     /// The quickest answer of the present session: about what the link takes when nothing queues on it.
     least_rtt: Option<Duration>,
@@ -56,7 +57,8 @@ struct Window {
     since: Instant,
     /// [`LinkHealth::delivered`] at that time.
     delivered: u64,
-    /// After the first late pong: until when the next one can still be prompt.
+    /// Set at the first late pong: the time until which the next pong still counts as prompt. The link is not judged
+    /// before.
     grace: Option<Instant>,
 }
 
@@ -107,9 +109,9 @@ impl LinkHealth {
         });
     }
 
-    /// A ping was answered after `rtt`. Returns whether it was late while guests wait, the longest of them for
-    /// `guests_wait`. Another ping must follow then, which tells a peer that has paused once from a link on which every
-    /// ping is late.
+    /// Notes that a ping was answered after `rtt`. `guests_wait` is how long the oldest write has waited, or `None` if
+    /// guests do not wait for the link. Returns whether the pong was late while guests wait. The caller must then ping
+    /// again, to distinguish a peer that paused once from a link on which every ping is late.
     pub(super) fn note_pong(
         &mut self,
         now: Instant,
@@ -119,8 +121,9 @@ impl LinkHealth {
     ) -> bool {
         let least = self.least_round_trip();
         let late_after = least + timeout / 3;
-        // Writes that wait for each other cross the link a few at a time, so a ping behind them waits much less than
-        // they do. If none arrived meanwhile, they wait for a disk.
+        // Overlapping writes cross the link a few at a time, so a ping behind them waits much less than they do. A
+        // slightly delayed ping therefore counts as late if guests have waited long, and data were delivered meanwhile.
+        // If none were, the writes wait for a disk and not for the link.
         let has_queued = self.delivered > self.delivered_at_ping && rtt >= least + timeout / 30;
         let is_late = guests_wait
             .is_some_and(|waited| rtt >= late_after || (has_queued && waited >= late_after));

@@ -135,10 +135,12 @@ impl PeerLink {
             .is_some_and(|session| !matches!(session.phase, Phase::Greeting))
     }
 
+    /// Whether guests' writes are sent to the peer.
     pub(crate) fn is_replicating(&self) -> bool {
         self.session.as_ref().is_some_and(Session::is_replicating)
     }
 
+    /// Whether this side is a Primary that mirrors or resyncs from its own disk to the peer.
     pub(crate) fn is_source(&self) -> bool {
         self.session
             .as_ref()
@@ -155,6 +157,7 @@ impl PeerLink {
         self.session.as_ref().is_some_and(Session::is_forwarding)
     }
 
+    /// Whether this side is a Primary with its own disk, and the peer holds the same data.
     pub(crate) fn is_mirroring(&self) -> bool {
         let session = self.session.as_ref();
         session.is_some_and(|it| matches!(it.phase, Phase::MirrorSource) && it.is_equal())
@@ -252,10 +255,10 @@ impl PeerLink {
         !forwarded && session.is_some_and(|it| it.agreed == ReplicationProtocol::A)
     }
 
-    /// What to record as the superblock's `boot_id`: the boot whose end loses writes that this replica acknowledges in
-    /// the present session without a flush. Under protocol C they are at least in the host's memory. Under A and B
-    /// they may be only in this process's: the id is 0 then, so that any start except after an orderly end finds them
-    /// lost (R16), whichever protocol is configured.
+    /// The value for the superblock's `boot_id`. An attach that finds an open superblock with another id than the
+    /// current boot's assumes that unflushed writes were lost (R16). Under protocol C, acknowledged writes are at least
+    /// in the host's page cache, so only a reboot loses them, and the real id is used. Under A and B they may be only
+    /// in this process's memory. The id is 0 then, which matches no boot, so that any crash counts as a loss.
     pub(crate) fn volatile_scope_id(&self, config: &EngineConfig) -> u128 {
         let session = self.session.as_ref();
         // A Primary without a disk sends its writes under protocol C.
@@ -286,7 +289,8 @@ impl PeerLink {
             .session
             .as_ref()
             .is_some_and(|session| !matches!(session.phase, Phase::Greeting));
-        // If the peer only knows an older or newer view, this resolves itself.
+        // These two refusals only mean that one node knows a newer view than the other, which resolves itself. Any
+        // other refusal needs an operator, and shows as StandAlone.
         let lasting = self
             .refused
             .is_some_and(|why| !matches!(why, SessionRefusal::Sealed | SessionRefusal::BothActive));
@@ -351,7 +355,7 @@ impl PeerLink {
         }
     }
 
-    /// The peer owes nothing that was requested before now.
+    /// Notes that the peer has answered every request that was sent before `now`.
     pub(crate) fn note_peer_answered_all(&mut self, now: Instant) {
         if let Some(session) = &mut self.session {
             session.debts_since = now;
@@ -373,6 +377,7 @@ impl PeerLink {
         }
     }
 
+    /// What is known of the unallocated ranges of both disks, which a resync or verify need not read.
     pub(crate) fn holes(&self) -> Option<&CommonHoles> {
         self.session.as_ref()?.holes.as_ref()
     }
@@ -409,6 +414,8 @@ impl PeerLink {
         }
     }
 
+    /// This Secondary's superblock has recorded a new replication protocol. Confirms that to the Primary, if the
+    /// session `of` that asked is still the current one.
     pub(crate) fn on_protocol_recorded(
         &self,
         protocol: ReplicationProtocol,
@@ -502,6 +509,7 @@ impl PeerLink {
         });
     }
 
+    /// Stores whether the peer has `paused` resyncs, and whether it `waits` for those of other resources.
     pub(crate) fn note_resync_control(&mut self, paused: bool, waits: bool) {
         self.change_session(|session| (session.peer_paused, session.peer_waits) = (paused, waits));
     }

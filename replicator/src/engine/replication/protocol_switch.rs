@@ -1,8 +1,8 @@
 //! Changes the replication protocol while guests write.
 //!
-//! Each write is sent under the protocol in force at that moment, and keeps its promise. What must change in the
-//! right order is what both replicas *record about themselves*, because a takeover is decided by it: the
-//! Secondary whether guests may know of more than it has, the Primary whether only its disk may have something.
+//! Each write is sent under the protocol in force at that moment, and keeps that protocol's guarantee. The superblocks
+//! of both replicas must change in the right order, because they decide after a crash whether a takeover loses
+//! acknowledged writes. They must never claim a stricter protocol than the writes in flight have.
 //!
 //! ```text
 //! weaker:    own record ──▶ PrepareProtocol ──▶ the peer's record ──▶ ProtocolReady ──▶ new writes
@@ -46,7 +46,7 @@ pub(crate) enum Switch {
 /// durable, no write is answered under protocol A.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct AheadRecord {
-    /// Number of the newest change: the end of an older one is ignored.
+    /// The number of the newest change. The completion of an older change's superblock write is ignored.
     change: u64,
     durable: bool,
 }
@@ -197,8 +197,8 @@ impl Engine {
         }
     }
 
-    /// Asks the peer to record `protocol`. From now on the peer may answer for no more than that, so nothing
-    /// weaker is sent until the peer has confirmed a later change.
+    /// Asks the peer to record `protocol`. The peer's superblock may say so at any moment from now on, so no write is
+    /// sent under a weaker protocol until the peer has confirmed a later change.
     fn ask_for_protocol(&mut self, protocol: ReplicationProtocol, out: &mut Outbox) {
         if let Some(session) = &mut self.peer.session {
             session.agreed = session.agreed.stricter(protocol);
@@ -233,6 +233,7 @@ impl Engine {
 
     // --- Messages --------------------------------------------------------------------------
 
+    /// Primary: the Secondary reports its configured protocol, and the volumes whose disks support discard.
     pub(super) fn on_configured(&mut self, protocol: ReplicationProtocol, unmaps: Places) {
         self.guests.set_peer_unmaps(unmaps);
         let session = self.peer.session.as_mut();
@@ -244,7 +245,8 @@ impl Engine {
         }
     }
 
-    /// Secondary: records the protocol that this replica answers for from now on.
+    /// Secondary: records in the superblock under which protocol this replica receives writes from now on.
+    /// `ProtocolReady` is sent once that is durable.
     pub(super) fn on_prepare_protocol(&mut self, protocol: ReplicationProtocol, out: &mut Outbox) {
         let Some(session) = &mut self.peer.session else {
             return;
@@ -276,6 +278,7 @@ impl Engine {
         out.push(Action::Event(Event::Changed));
     }
 
+    /// Primary: the Secondary has recorded `protocol`, so writes may be sent under it.
     pub(super) fn on_protocol_ready(&mut self, protocol: ReplicationProtocol, out: &mut Outbox) {
         let Some(session) = &mut self.peer.session else {
             return;

@@ -10,6 +10,10 @@
 //! - the activity log, whose slots become free only when their writes are flushed.
 //!
 //! This file only keeps the state. `request/flush.rs` starts rounds, and acts on their end.
+//!
+//! A *session* is one replication connection to the peer. A replica *counts* if the view lists it as in sync, and the
+//! peer is *equal* if it holds the same data, apart from writes in flight. Numbers such as R15 and F23 refer to
+//! docs/dev/rules.md.
 
 use crate::engine::Engine;
 use crate::engine::request::pending_write::{Leg, WriteTotals};
@@ -33,15 +37,15 @@ pub(crate) struct FlushRounds {
     coverage: Coverage,
 }
 
-/// What the newest round does for a FLUSH that arrives now.
+/// Whether a FLUSH that arrives now can rely on the newest round, instead of starting another one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Coverage {
     /// The FLUSH needs a new round. The newest one was not opened for sharing, or it was followed by a write without
     /// FUA, the end of the session, or a disk failure (interleavings F23).
     None,
-    /// It is making every write durable on both replicas.
+    /// The round in progress covers every write, so the FLUSH can join it.
     Flushing,
-    /// It has done so.
+    /// The last round has made every write durable on both replicas, so the FLUSH can be answered at once.
     Durable,
 }
 
@@ -113,7 +117,8 @@ impl FlushRounds {
         self.coverage == Coverage::Durable && self.open_writes == 0
     }
 
-    /// Lets later FLUSH requests share the round that has just begun, on two replicas that count and are equal.
+    /// Lets later FLUSH requests share the round that has just begun. The caller has checked that both replicas count
+    /// and are equal.
     pub(crate) fn offer_running(&mut self) {
         if self.is_running() {
             self.coverage = Coverage::Flushing;
@@ -196,7 +201,7 @@ impl FlushRounds {
         self.starved
     }
 
-    /// Whether slots are short, so that a round must retire some. Returns `true` once for each shortage.
+    /// Whether the activity log is out of slots, so that a round must free some. Returns `true` once for each shortage.
     pub(crate) fn take_starved(&mut self) -> bool {
         core::mem::take(&mut self.starved)
     }
@@ -336,6 +341,7 @@ impl FlushRounds {
         own_in_sync: bool,
     ) -> Option<(Vec<Key>, Option<DiskError>)> {
         let round = self.running.as_mut()?;
+        // A local disk that failed, or was not flushed, matters only while the view lists it as in sync.
         let local_durable = match round.local {
             Leg::Done => true,
             Leg::Failed(_) | Leg::Unneeded => !own_in_sync,
@@ -385,9 +391,10 @@ impl FlushRounds {
 /// What a round that begins now can do.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RoundTerms {
-    /// It can answer guests' FLUSH requests.
+    /// The round can answer guests' FLUSH requests: `can_close` holds, and this node may reply to guests.
     pub(crate) can_answer: bool,
-    /// It makes everything acknowledged durable on every replica that counts.
+    /// The round makes every acknowledged write durable on every replica that counts, as a quiesce or a suspension
+    /// needs.
     pub(crate) can_close: bool,
     /// The local disk is attached and in sync.
     pub(crate) local_usable: bool,

@@ -12,9 +12,9 @@
 //! *promised* if the guest may have its acknowledgement before this disk has the data.
 //!
 //! A *session* is one replication connection to the peer; it begins with a *hello* from each side. A *view* is the
-//! numbered, majority-agreed record of which node is Primary and which replicas are in sync. A cleared mark is
-//! *settled* once both disks have flushed the block; only then may it be cleared on disk. Numbered rules and promises
-//! are in docs/dev/rules.md.
+//! numbered, majority-agreed record of which node is Primary and which replicas are in sync. A *mark* is a dirty bit in
+//! the bitmap. A cleared mark is *settled* once both disks have flushed the block; only then may it be cleared on disk.
+//! Numbered rules and promises are in docs/dev/rules.md.
 //!
 //! F4 is the race in which two writes reach the replicas in different orders.
 
@@ -35,7 +35,7 @@ use crate::types::{
     BlockRange, DiskError, InSync, Instant, Payload, ReplicationProtocol, SessionId, WriteEpoch,
 };
 
-/// What this node does for its Primary.
+/// The writes and reads that this node carries out for its Primary, with their epochs and turns.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Secondary {
     work: Slab<PeerWork>,
@@ -110,7 +110,8 @@ impl PeerWork {
         peer.session_id() == Some(self.session)
     }
 
-    /// Whether a durable write can stand for this write and its flush (`disk/write_through.rs`, `disk/fua.rs`).
+    /// Whether one FUA write to the device can replace a plain write and the flush behind it (`disk/write_through.rs`,
+    /// `disk/fua.rs`).
     fn suits_durable_write(&self) -> bool {
         let has_data = matches!(
             self.kind,
@@ -535,8 +536,8 @@ impl Engine {
             return;
         }
         self.secondary.epochs.close(barrier);
-        // The source sends a barrier only after the previous round has ended on both sides. So marks that were
-        // cleared before the flush of that round are settled.
+        // The source sends a barrier only after the previous round has ended on both sides. So the dirty bits that a
+        // resync cleared before the flush of that round are settled.
         self.disk.end_settle(self.now, out);
         self.pump_peer_flush(out);
     }
@@ -570,8 +571,9 @@ impl Engine {
     /// under A a node that takes over should have them, so they are carried out as long as there is a disk.
     /// Operations on the disk end by themselves (R13, R14).
     ///
-    /// While the peer adds this replica to the view, writes of both kinds are under way. Then the writes under C
-    /// that came before the others are carried out as well, since the replica would otherwise be no prefix.
+    /// While the peer adds this replica to the view, writes of both kinds are under way. Then the writes under C that
+    /// came before the others are carried out as well, since the replica would otherwise hold a later write without an
+    /// earlier one.
     pub(super) fn drop_peer_work(&mut self, out: &mut Outbox) {
         let attached = self.disk.is_attached();
         let is_write = |work: &PeerWork| matches!(work.kind, PeerKind::Write { .. });

@@ -57,7 +57,7 @@ pub(crate) struct Session {
     pub(super) pinged: Option<Instant>,
     pub(super) last_pong: Instant,
     pub(crate) rtt: Option<Duration>,
-    /// The view from which on the peer has recorded itself as in sync (R19).
+    /// During an Add: the view from which the peer's superblock says that it is in sync (R19 in docs/dev/rules.md).
     pub(crate) prepared: Option<ViewNumber>,
     /// An operator's order on the peer holds resyncs.
     pub(super) peer_paused: bool,
@@ -67,7 +67,8 @@ pub(crate) struct Session {
     pub(crate) advice: Advice,
     /// The peer is Primary and runs an online verify.
     pub(super) peer_verifies: bool,
-    /// What resyncs and verifies need not read; `None` if the peer is too old to name its holes.
+    /// The ranges that are unallocated on both disks, which resyncs and verifies need not read. `None` if the peer's
+    /// protocol version cannot report them.
     pub(super) holes: Option<CommonHoles>,
     /// Messages that wait until a superblock write on which the session depends is durable.
     pub(crate) deferred: std::collections::VecDeque<Message>,
@@ -167,7 +168,8 @@ impl Session {
         }
     }
 
-    /// A resource id that both sides derive alike, although each may know the resource by another one.
+    /// A resource id that is the same on both sides: the lower of those in the two hellos. They can differ, since the
+    /// id depends on the volumes that each side knows.
     pub(super) fn common_name(&self) -> Option<ResourceId> {
         let own = self.hello_sent.as_ref()?.resource;
         Some(own.min(self.hello_received.as_ref()?.resource))

@@ -1,8 +1,9 @@
-//! The writes whose durability on both replicas is not known yet, and when they call for a flush round.
+//! Tracks the Primary's *unretired* writes, those not yet known to be durable on both replicas. Their amount decides
+//! when a flush round begins, and when new writes must wait.
 //!
-//! After a lost session these are copied again, which takes about as long as it took to write them. So beyond a base
-//! amount, a *batch*, their limit is one of time: a fast stream is flushed at least once a second.
-//! Zeroes are limited by amount alone, since a disk may make gigabytes of them in a moment.
+//! After a lost connection these writes are resynced, which takes about as long as it took to write them. So above a
+//! base amount, a *batch* of 4,096 writes or 128 MiB, they are limited by their age: a fast stream is flushed at least
+//! once a second. Zeroes are limited by amount alone, since a disk may make gigabytes of them in a moment.
 //!
 //! A *flush round* flushes the local disk and, by a barrier, the peer's. An *epoch* is the writes between two barriers;
 //! they are *retired* once both disks have flushed them. The *gate* is the check, at admission and before each reply,
@@ -15,7 +16,8 @@ use crate::engine::Engine;
 use crate::protocol::DataKind;
 use crate::types::{BlockRange, Instant, WriteEpoch};
 
-/// A limit is reached with `batches` that were written over `time`, or with `batches_max` in any time.
+/// A limit on unretired writes. It is reached when they fill `batches` batches and span at least `time`, or when they
+/// fill `batches_max` batches however quickly. Zeroes alone reach it with `batches` batches.
 #[derive(Clone, Copy, Debug)]
 struct Limit {
     batches: u16,
@@ -29,7 +31,7 @@ const LONG: Limit = Limit {
     time: Duration::from_secs(1),
     batches_max: Engine::UNRETIRED_BATCHES_MAX.div_ceil(2),
 };
-/// New writes wait: the disks take data much faster than they flush them.
+/// The limit at which new writes wait, because the disks take data much faster than they flush them.
 const FULL: Limit = Limit {
     batches: 2,
     time: Engine::EQUALISE_TIME,
@@ -122,7 +124,8 @@ impl Unretired {
         self.has_reached(FULL)
     }
 
-    /// Whether zeroes must wait. The rest of the room is for data writes, which would wait at the gate otherwise.
+    /// Whether new zeroes must wait. They stop at one and a half batches, below the limit [`FULL`], so that a large
+    /// trim does not make data writes wait at the gate.
     pub(super) fn is_full_for_zeroes(&self) -> bool {
         self.is_full() || self.zero_blocks() >= Engine::UNRETIRED_BLOCKS_MAX / 2 * 3
     }

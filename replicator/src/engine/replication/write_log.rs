@@ -21,7 +21,7 @@ use crate::types::{BlockRange, Instant, WriteEpoch};
 /// What the peer has yet to complete, or to make durable.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct WriteLog {
-    /// Which writes the peer may carry out together (protocols A and B; interleavings F4).
+    /// Which writes the peer may carry out together under protocols A and B, without reordering dependent ones.
     turns: Turns,
     /// Bytes of writes acknowledged under protocols A and B that the peer may not have on its disk.
     ahead_bytes: u64,
@@ -69,14 +69,14 @@ impl WriteLog {
         self.owed_acks -= 1;
     }
 
-    /// The session has ended, and the peer will answer nothing more. `ahead_lost`: guests know of writes that it never
-    /// got.
+    /// The session has ended, and the peer will answer nothing more. `ahead_lost`: some writes that were acknowledged
+    /// to guests may never have reached the peer.
     pub(crate) fn lose_session(&mut self, ahead_lost: bool) {
         self.owed_acks = 0;
         self.ahead_lost |= ahead_lost;
     }
 
-    /// A guest was answered on the peer's behalf (protocols A and B).
+    /// Notes that a guest was answered under protocol A or B before the peer has completed the write.
     pub(crate) fn answer_ahead(&mut self, turn: Turn, bytes: u64) {
         self.turns.note_answer(turn);
         self.ahead_bytes += bytes;

@@ -1,8 +1,9 @@
-//! Which writes the peer may have on its disk at the same time, when guests are answered before it has them.
+//! Keeps dependent writes in order on the peer's disk when guests are answered before the peer has their writes: under
+//! protocols A and B, or while the peer is being resynced.
 //!
-//! A write that a guest makes after an answer must not reach the peer's disk before the write that was answered
-//! (interleavings F4). So writes are sent in *turns*, and the peer begins one when those before it are complete
-//! (`PeerOrder` in `secondary.rs`).
+//! A write that a guest makes after an answer must not reach the peer's disk before the write that was answered (F4 in
+//! docs/dev/rules.md). So the Primary groups writes into *turns*. The peer runs the writes of one turn in parallel, and
+//! begins a turn when all earlier ones are complete (`PeerOrder` in `secondary.rs`).
 //!
 //! Only the answer to a write of the newest turn ends that turn: writes of older ones come first anyway. DRBD ends
 //! its epochs by the same rule. If every answer ended a turn, a guest that keeps 32 writes in flight would get turns of
@@ -16,7 +17,7 @@ pub(crate) struct Turn(u64);
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Turns {
     newest: Turn,
-    /// No further write may join it.
+    /// The next write opens a new turn, and does not join `newest`.
     is_closed: bool,
     /// The peer has completed all turns before this one.
     of_peer: Turn,
@@ -27,9 +28,10 @@ pub(crate) struct Turns {
 }
 
 impl Turns {
-    /// Most turns that guests are ahead under protocol B, or of a peer outside the view. A flush, a takeover and the
-    /// first write after an Add wait for all of these, and each takes as long as its slowest write: on rotating disks
-    /// this many take about a second. A flush that just misses a round waits for them twice.
+    /// Most turns by which guests may be ahead of the peer under protocol B, or while the peer is not in sync. A flush,
+    /// a takeover, and the first write after the peer is in sync again wait for all these turns. Each turn takes as
+    /// long as its slowest write, so on rotating disks this many take about a second. A FLUSH that arrives just after
+    /// another has begun waits twice that long.
     pub(crate) const AHEAD_MAX: u64 = 48;
 
     pub(super) fn newest(self) -> Turn {

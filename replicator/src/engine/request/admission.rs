@@ -91,7 +91,8 @@ impl Engine {
         while !self.guests.queues.held.is_empty() {
             match self.may_admit() {
                 Ok(()) => {}
-                // They may have been held for another reason until now.
+                // Tell the resync throttle that the gate is full. The requests may have been held for another reason
+                // until now.
                 Err(Closed::Busy) => return self.throttle.note_gate(self.now, true),
                 Err(Closed::NotPrimary | Closed::Held(_)) => return,
             }
@@ -177,6 +178,7 @@ impl Engine {
         }
     }
 
+    /// Registers a write, and queues its parts until there is room for them. A write without parts is answered at once.
     fn begin_parts(
         &mut self,
         id: RequestId,
@@ -276,6 +278,8 @@ impl Engine {
         }
     }
 
+    /// Queues a trim or a write of zeroes. The request starts with one placeholder part, so that it is not answered
+    /// before its last real part has begun.
     fn begin_zeroes(&mut self, id: RequestId, parts: ZeroParts, fua: bool, out: &mut Outbox) {
         let request = self.guests.begin_request(self.now, id, Asks::Write, 1);
         if parts.is_empty() {
@@ -309,6 +313,7 @@ impl Engine {
         }
     }
 
+    /// Continues a `suspend-io` or `resume-io`.
     pub(crate) fn pump_suspend(&mut self, out: &mut Outbox) {
         let (has_lease, is_idle) = (self.lease_holds(), self.guests.writes_have_ended());
         // All writes from before `suspend-io` have ended, so a flush round can make them durable.
@@ -396,12 +401,14 @@ impl GuestIo {
         writes.map(|it| it.waits_since).min()
     }
 
-    /// Forgets every request, so that none is ever answered (R9). The blocks that they wrote are remembered as marks.
+    /// Forgets every request, so that none is ever answered (R9). Blocks that they may have written stay marked in the
+    /// dirty bitmap.
     pub(crate) fn drop_guests(&mut self, rounds: &mut FlushRounds, out: &mut Outbox) {
         self.queues.held.clear();
         self.queues.backlog.clear();
         self.forget_suspend(rounds);
-        // One by one, so that their keys stay invalid: writes in flight still hold them.
+        // Remove the requests one by one instead of replacing the table. Writes in flight still hold their keys, which
+        // a new table would hand out again.
         for key in self.requests.keys() {
             self.requests.remove(key);
         }

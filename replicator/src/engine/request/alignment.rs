@@ -156,8 +156,8 @@ pub(super) fn zero_parts(offset: ByteOffset, len: ByteLen, may_unmap: bool) -> Z
     }
 }
 
-/// The parts of a trim: zeroes, so that both replicas read the same afterwards (interleavings F17). Partial blocks are
-/// left out, since a trim is only a hint.
+/// The parts of a trim: zeroes, so that both replicas read the same afterwards. A plain discard could leave old data on
+/// one disk (F17 in docs/dev/rules.md). Partial blocks are left out, since a trim is only a hint.
 pub(super) fn trim_parts(offset: ByteOffset, len: ByteLen) -> ZeroParts {
     let end = offset.0 + len.0;
     ZeroParts {

@@ -27,7 +27,8 @@ pub(crate) struct Backlog {
     writes: VecDeque<QueuedWrite>,
     /// The last part went to the oldest write.
     was_oldest: bool,
-    /// By how many bytes the small writes that have passed exceed the parts that have begun.
+    /// The bytes of small writes that have bypassed the backlog, less the bytes that have left it since. See
+    /// [`Self::is_owed`].
     bypassed_bytes: u64,
 }
 
@@ -102,7 +103,7 @@ impl Backlog {
         self.writes.push_back(held);
     }
 
-    /// A small write of so many bytes has passed the backlog.
+    /// Notes that a small write of `bytes` has bypassed the backlog.
     pub(super) fn note_passed(&mut self, bytes: u64) {
         self.bypassed_bytes = if self.is_empty() {
             0

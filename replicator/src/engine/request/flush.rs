@@ -1,19 +1,19 @@
 //! Flush rounds: they make plain writes durable on both replicas, and retire all writes.
 //!
-//! A round closes the current write epoch. This node waits for the epoch's writes and then flushes; a barrier makes
-//! the peer do the same. When both have done so, the epoch is *retired*: its blocks are forgotten, its extents may
-//! leave the activity log, and marks cleared before the round may be cleared on disk. Guests' FLUSH requests share
-//! rounds: all that come while one runs wait for the next (group commit). A flush covers the device, not the session
-//! (interleavings F23).
+//! A round closes the current write epoch. This node waits for the epoch's writes and then flushes; a barrier makes the
+//! peer do the same. When both have done so, the epoch is *retired*: its blocks are forgotten, its extents may leave
+//! the activity log, and marks cleared before the round may be cleared on disk. Guests' FLUSH requests share rounds:
+//! all that come while one runs wait for the next (group commit). A flush is not skipped because the current session
+//! has written nothing: the disk's cache may still hold writes of an earlier one (F23).
 //!
 //! A round may start together with a write whose FLUSH is predicted (`flush_prediction.rs`). That FLUSH then needs no
 //! round of its own, unless more was written meanwhile, and the two cost one round trip. Nor does a FLUSH need one if
 //! all writes since the last round had FUA added to them ([`Durability`]): each was durable on both replicas before it
 //! was answered. FUA makes no other write durable, so a single write without it means a round again (`Coverage`).
 //!
-//! One exception: while this is the only replica in sync, a guest's FLUSH needs this disk alone, and does not wait
-//! for a peer that is being resynced. The promise is *durable on every replica in sync*. If an Add began meanwhile
-//! (`strict`), the FLUSH joins a round after all, with a barrier (R19, interleavings F5b).
+//! One exception: while this is the only replica in sync, a guest's FLUSH needs this disk alone, and does not wait for
+//! a peer that is being resynced. The promise is *durable on every replica in sync*. If an Add began meanwhile
+//! (`strict`), the FLUSH joins a round after all, with a barrier (R19, F5b).
 //!
 //! A replica *counts* if the view lists it as in sync. A stream's *stride* is the amount that may stay unflushed.
 //!
@@ -42,14 +42,14 @@ use crate::types::{DiskError, Instant, RequestId, WriteEpoch};
 /// and a wrong prediction would stall a stream.
 const PREDICTED_BLOCKS_MAX: u64 = 1 << 10;
 
-/// What is done for a write so that the next FLUSH need not wait.
+/// How a write is submitted so that the guest's next FLUSH need not wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Durability {
     /// Nothing but what the guest has asked for.
     AsRequested,
-    /// A round starts right behind it.
+    /// A round starts right behind the write.
     FlushAhead,
-    /// It gets FUA.
+    /// The write gets FUA, although the guest may not have asked for it.
     Fua,
 }
 
@@ -338,7 +338,7 @@ impl Engine {
         }
     }
 
-    /// Whether a round has something to retire once guests stop writing.
+    /// Whether a round is needed once guests stop writing, to retire their last writes or to empty a long activity log.
     fn closes_when_idle(&self) -> bool {
         self.write_log.unretired_len() > 0 || self.activity_log_is_long()
     }

@@ -1,9 +1,10 @@
 //! Predicts which write a guest will follow with a FLUSH, so that the flush can travel with that write.
 //!
 //! A database flushes after each write of its log. A journaling filesystem writes any amount of data, then its journal,
-//! flushes, writes a commit block, and flushes again. Both show in the number of writes between flushes, if those to
-//! the journal are counted apart: they lie near the last write before the previous flush. A wrong prediction costs each
-//! disk a needless flush, for which the write may have to wait, and never safety.
+//! flushes, writes a commit block, and flushes again. The predictor therefore learns after how many writes a flush
+//! usually comes. It counts all writes, and separately the *journal* writes: those near the last write before the
+//! previous flush. A wrong prediction costs each disk a needless flush, for which the write may have to wait, and never
+//! safety.
 
 use crate::types::BlockIndex;
 
@@ -14,7 +15,8 @@ const JOURNAL_DISTANCE_MAX: u64 = 1024;
 /// A prediction needs this much confidence. Each flush that did follow adds 1.
 const CONFIDENCE_NEEDED: u8 = 8;
 const CONFIDENCE_MAX: u8 = 2 * CONFIDENCE_NEEDED;
-/// What a flush that did not follow takes away. So predictions go on while four in five are right.
+/// The confidence that is lost when a write is followed by another write, and not by a flush. So predictions go on
+/// while four in five are right.
 const PENALTY: u8 = 4;
 
 /// What guests' recent writes and flushes say about the next flush.
@@ -30,15 +32,17 @@ pub(crate) struct FlushPredictor {
     journal: u64,
     /// Whether the last flush followed a single write.
     was_single: bool,
-    /// By `was_single` and `writes`: the confidence that a flush comes next.
+    /// The confidence that a flush comes next, indexed by `was_single` and by `writes - 1`. `was_single` tells the two
+    /// flushes of a journal commit apart.
     confidence: [[u8; WRITES_MAX]; 2],
-    /// The same after a write to the journal, by `was_single` and `journal_writes`.
+    /// The confidence that a flush follows a journal write, indexed by `was_single` and by `journal_writes - 1`.
     journal_confidence: [[u8; WRITES_MAX]; 2],
 }
 
 impl FlushPredictor {
     /// Notes a write that begins at `start`, and returns whether a flush is expected next.
     pub(crate) fn note_write(&mut self, start: BlockIndex) -> bool {
+        // The previous write was not followed by a flush.
         for confidence in self.current() {
             *confidence = confidence.saturating_sub(PENALTY);
         }
@@ -64,7 +68,8 @@ impl FlushPredictor {
         self.newest.abs_diff(self.journal) <= JOURNAL_DISTANCE_MAX
     }
 
-    /// The confidences that apply to the newest write.
+    /// The entries of both tables that apply to the newest write. A table has none if its count is 0 or above
+    /// [`WRITES_MAX`].
     fn current(&mut self) -> impl Iterator<Item = &mut u8> {
         let row = usize::from(self.was_single);
         let journal_writes = if self.is_in_journal() {

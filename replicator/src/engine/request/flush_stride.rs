@@ -14,22 +14,23 @@ use crate::types::Instant;
 
 /// The time that a flush should take.
 const FLUSH_TIME: Duration = Duration::from_millis(40);
-/// It may also take this many times as long as the flush of a commit.
+/// A flush may also take this many times as long as the flush of a commit.
 const OVERHEAD_FACTOR: u32 = 8;
-/// A commit at most doubles the overhead, plus this: it may have waited for another resource's data.
+/// One commit raises the estimated overhead to at most twice its value plus this, since it may have waited for another
+/// resource's data.
 const OVERHEAD_STEP: Duration = Duration::from_millis(2);
 /// Most blocks of a commit: 256 KiB.
 const COMMIT_BLOCKS_MAX: u64 = 64;
 /// The first and shortest stride: 8 MiB.
 const BLOCKS_MIN: u64 = 1 << 11;
-/// Longest stride, 1 GiB. By then `unretired.rs` calls for a round anyway.
+/// Longest stride, 1 GiB. By then the general limit on unflushed writes (`unretired.rs`) forces a flush anyway.
 const BLOCKS_MAX: u64 = 1 << 18;
 /// After so many flushes in a row that were too slow even for the shortest stride, strides pause.
 const MISSES_MAX: u32 = 8;
 /// The pause lasts for this many such flushes, so that trying again costs a sixteenth of the time.
 const PAUSE_FLUSHES: u32 = 16 * MISSES_MAX;
 
-/// What the rounds so far say about the slower of the two disks.
+/// What the flushes so far have shown about the slower of the two disks.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct FlushStride {
     /// The stride in blocks, before it is clamped.
@@ -39,7 +40,7 @@ pub(super) struct FlushStride {
     /// Consecutive flushes that were too slow even for the shortest stride.
     misses: u32,
     paused_until: Instant,
-    /// When the disks began to flush for the newest round. The link has delivered its writes by then.
+    /// When the newest flush of both disks began. The link has delivered its writes by then.
     began: Instant,
 }
 
@@ -56,7 +57,7 @@ impl FlushStride {
         self.began = now;
     }
 
-    /// Both disks have `flushed` so many blocks.
+    /// Adapts the stride after both disks have completed a flush that covered `flushed` blocks.
     pub(super) fn end_flush(&mut self, now: Instant, flushed: u64) {
         let took = now.since(self.began);
         if (1..=COMMIT_BLOCKS_MAX).contains(&flushed) {
@@ -66,9 +67,10 @@ impl FlushStride {
             return;
         }
         let allowed = FLUSH_TIME.max(OVERHEAD_FACTOR * self.overhead);
+        // The number of blocks that could be flushed in the allowed time, at the rate just measured.
         let fitting = u128::from(flushed) * allowed.as_nanos() / took.as_nanos().max(1);
         let fitting = u64::try_from(fitting).unwrap_or(u64::MAX);
-        // It grows slowly: one flush may be quick by chance.
+        // The stride grows by at most a quarter, since one flush may be quick by chance.
         self.learned = fitting.min(self.blocks(now) / 4 * 5);
         let is_miss = fitting < BLOCKS_MIN / 4 * 3;
         self.misses = if is_miss { self.misses + 1 } else { 0 };

@@ -47,6 +47,8 @@ impl Engine {
         if !self.authority.is_active() {
             return Err(Closed::NotPrimary);
         }
+        // Requests wait during a handover, until an activation is complete, and while this Primary's own resynced
+        // replica is being listed as in sync again.
         if self.quiesce.holds_guests()
             || !self.authority.is_serving()
             || self.authority.is_adding_own_replica()
@@ -59,6 +61,7 @@ impl Engine {
         if self.strict() && !self.peer.is_equal() {
             return Err(Closed::Held(HeldReason::Peer));
         }
+        // There is no local disk, and the peer does not serve this Primary's I/O from its own.
         if !self.local_usable() && !self.peer.is_forwarding() {
             return Err(Closed::Held(HeldReason::NoData));
         }
@@ -72,7 +75,7 @@ impl Engine {
         Ok(())
     }
 
-    /// Whether the peer has too many turns to do. Under protocol A its own terms say how far it may be behind.
+    /// Whether the peer has too many turns to do. Under protocol A the configured limits of the lag apply instead.
     fn is_many_turns_ahead(&self) -> bool {
         self.write_log.owes_many_turns() && self.protocol_now() != ReplicationProtocol::A
     }

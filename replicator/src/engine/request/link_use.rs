@@ -1,4 +1,5 @@
-//! What resources do on the link that they share: all that an engine knows of its neighbours.
+//! Lets the replication engines of one host, one for each resource, learn how much the others use the network link that
+//! they share. Those other resources are an engine's *neighbours*.
 //!
 //! Each engine reports its own use, the host adds the reports up, and every engine gets the sum as an input. The sum has
 //! only times and counters, so nothing is reserved or given back, and a resource that hangs simply stops counting.
@@ -19,13 +20,14 @@ pub struct LinkUse {
     /// How often data have crossed the link, in either direction; a resource counts at most ten times a second. It
     /// wraps around.
     pub uses: u64,
-    /// When the last of them was counted.
+    /// When `uses` was last increased.
     pub used_at: Instant,
     /// When the latest held part that is acknowledged had reached the peer.
     pub arrived_at: Instant,
     /// Bytes of held parts. It wraps around.
     pub bytes: u64,
-    /// Nanoseconds for which their streams needed the link; it wraps around. Three streams add three seconds a second.
+    /// Nanoseconds for which the streams with held parts needed the link; it wraps around. Three streams add three
+    /// seconds a second.
     pub nanos: u64,
 }
 
@@ -51,10 +53,12 @@ impl LinkUse {
 pub(super) struct Neighbours {
     /// The latest sum, which includes this resource.
     pub(super) host: LinkUse,
-    /// Not reported yet.
+    /// This resource's use of the link since its last report.
     pub(super) report: LinkUse,
-    /// The uses that the next sum has, unless another resource has added some.
+    /// The value of `uses` that the next sum will have if only this resource has used the link. Any other value reveals
+    /// a neighbour.
     known_uses: u64,
+    /// The earliest time at which this resource counts another use.
     count_at: Instant,
     /// When another resource last used the link.
     used_at: Option<Instant>,

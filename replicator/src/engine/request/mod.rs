@@ -6,9 +6,8 @@
 //! large write, in the *backlog* until the link has room (`pacing`).
 //!
 //! An *activation* is a node's right to serve guests, from a view that it has committed until it steps down or
-//! restarts.
-//!
-//! No request outlives it (R9 in docs/dev/rules.md).
+//! restarts. A *view* is the numbered, majority-agreed record of which node is Primary and which replicas are in sync.
+//! No request outlives its activation (R9 in docs/dev/rules.md).
 
 pub(super) mod admission;
 pub(super) mod alignment;
@@ -49,10 +48,12 @@ use crate::types::{BlockCount, BlockRange, Instant};
 #[derive(Clone, Debug, Default)]
 pub(crate) struct GuestIo {
     queues: Queues,
+    /// The state of `suspend-io`, with the requests that it holds.
     suspend: Suspend,
     /// Admitted, and not answered yet.
     requests: Slab<Request>,
-    /// Parts of requests, and repairs. One may outlive its answer.
+    /// The parts of guests' writes, and writes that repair a block. A part stays after its guest was answered if the
+    /// peer has yet to complete it.
     writes: Slab<Write>,
     reads: Slab<Read>,
     /// Reads that were sent to the peer.
@@ -65,6 +66,7 @@ pub(crate) struct GuestIo {
     flush_predictor: FlushPredictor,
     /// How much a sequential stream may write before it is flushed.
     flush_stride: FlushStride,
+    /// Limits the large writes on the link, so that small ones do not queue behind them.
     pacing: Pacing,
 }
 
@@ -183,7 +185,8 @@ impl GuestIo {
         (self.requests, self.writes) = Default::default();
     }
 
-    /// Whether anything is left of a request for blocks from `end` on. Its client may be gone.
+    /// Whether anything is left of a request for blocks from `end` on. This includes requests whose client has
+    /// disconnected. A volume can be removed only once there is none.
     pub(crate) fn has_requests_beyond(&self, end: BlockCount) -> bool {
         let is_beyond = |range: BlockRange| range.end().0 > end.0;
         let asks_beyond = |guest: &GuestRequest| {

@@ -40,7 +40,8 @@ impl NoQuorum {
 }
 
 impl GuestIo {
-    /// When the end of the lease must be noted, and then, when waiting requests will be answered with an error.
+    /// The next time at which the engine must check the lease: first its end, and then the end of the grace time, if
+    /// requests wait. `None` unless errors are configured and a lease is needed.
     pub(crate) fn no_quorum_deadline(
         &self,
         now: Instant,
@@ -76,7 +77,8 @@ impl GuestIo {
         self.queues.waiting_parts.clear();
         self.queues.backlog.clear();
         told.extend(self.queues.zeroing.forget());
-        // These writes hold no lock: a later write of the same blocks could land first and be overwritten.
+        // These unaligned writes wait to read their partly covered blocks, and hold no lock meanwhile. They must be
+        // dropped: a later write of the same blocks could land first and be overwritten.
         for key in core::mem::take(&mut self.queues.blocked_edges) {
             crate::rare!("a write without its edge fails for want of a quorum");
             self.writes.remove(key);

@@ -1,9 +1,9 @@
 //! Decides which operations may use which blocks at the same time.
 //!
-//! Guest writes, replicated writes, resync and reads for the Primary all pass through this tracker, on both
-//! nodes. Conflicting operations run in order of arrival, each after the previous one has completed
-//! (interleavings F4). Reads share their blocks; any other operation has its blocks alone. A new operation also
-//! waits behind conflicting ones that are still *waiting*, so none starves.
+//! Guest writes, replicated writes, resync and reads for the Primary all pass through this tracker, on both nodes.
+//! Conflicting operations run in order of arrival, each after the previous one has completed, so that both disks apply
+//! overlapping writes in the same order (F4 in docs/dev/rules.md). Reads share their blocks; any other operation has
+//! its blocks alone. A new operation also waits behind conflicting ones that are still *waiting*, so none starves.
 
 use core::fmt;
 use std::collections::VecDeque;

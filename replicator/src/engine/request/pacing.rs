@@ -1,9 +1,9 @@
 //! Lets a guest's commits pass streams of large writes (docs/dev/design.md#commits-beside-a-stream).
 //!
 //! A file copy keeps 32 MiB in flight, which a link of 1 Gbit/s needs 280 ms for. If all of it were sent at once, a
-//! small write would wait that long, and its flush again. So large writes wait in the `backlog`, before they have a lock,
-//! an extent or an epoch, and begin in parts as the `window` has room. Small writes, reads and flushes pass them: a flush
-//! covers only writes that were answered.
+//! small write would wait that long, and its flush again. So large writes wait in the `backlog`, before they lock
+//! blocks, enter the activity log or count for a flush, and begin in parts as the `window` has room. Small writes,
+//! reads and flushes pass them: a flush covers only writes that were answered.
 //!
 //! Two rules keep the backlog out of everything else:
 //! * A request that overlaps a write in it makes that write begin first. The locks then keep their order.
@@ -51,8 +51,8 @@ pub(super) struct Pacing {
 }
 
 impl Engine {
-    /// Takes the sum of what this has returned for all resources of the `host`, and returns this resource's use of the
-    /// link since the last call.
+    /// Exchanges statistics with the other resources of this host. `host` is the sum of all reports that their engines
+    /// have returned from this method. Returns this resource's use of the link since the last call.
     pub fn trade_link_use(&mut self, host: LinkUse) -> LinkUse {
         self.guests.pacing.neighbours.trade(host)
     }
@@ -145,7 +145,8 @@ impl Engine {
                 return self.pump_waiting_parts(out);
             };
             if self.now < self.guests.pacing.narrow_until && self.rounds.has_guests() {
-                // The first commit waits for the whole lag, which may take longer than the window stays narrow.
+                // Keep the window narrow while a FLUSH is still waiting. The first commit waits for everything that the
+                // peer lags behind, which may take longer than `NARROW_FOR`.
                 self.guests.pacing.narrow_until = self.now.plus(NARROW_FOR);
             }
             let Some(cut) = self.guests.next_in_backlog(self.now, width) else {
@@ -200,17 +201,20 @@ impl GuestIo {
 
     /// Notes a large write that is about to join the backlog.
     fn note_large(&mut self, now: Instant, offset: u64, len: usize, fua: bool) {
-        // A guest with a write-through disk sends no FLUSH, and its stream has FUA, too.
+        // A guest with a write-through disk sends no FLUSH, and sets FUA on every write. So a large FUA write counts as
+        // a commit only if it is fairly short, and does not continue the previous one.
         let end = core::mem::replace(&mut self.pacing.newest_end, offset + len as u64);
         if fua && len <= RECORD_LEN_MAX && offset != end && self.has_stream() {
             self.pacing.narrow_until = now.plus(NARROW_FOR);
         }
         if self.queues.backlog.is_empty() {
-            // Without a backlog nobody has watched the parts end.
+            // The window is updated only while there is a backlog, so catch up on the parts that have ended since.
+            // Their end times are not known.
             self.slide_window(None);
         }
     }
 
+    /// Removes the ended parts from the window, and adds their use of the link to the next report for the neighbours.
     fn slide_window(&mut self, ended_at: Option<Instant>) {
         let (window, neighbours) = (&mut self.pacing.window, &mut self.pacing.neighbours);
         let has_ended = |write| self.writes.get(write).is_none();

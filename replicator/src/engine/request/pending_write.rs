@@ -235,8 +235,8 @@ impl GuestIo {
         write_log.set_ahead_lost(false);
     }
 
-    /// Notes that the peer will never answer the writes of this session. `pump` settles them at the end of this
-    /// step, after `mark_unretired`: blocks are marked before anything can be answered.
+    /// Notes that the peer will never answer the writes of this session. The writes are queued in `lost_legs`, and
+    /// finished only after the current input. By then their blocks are marked, which must precede any answer.
     pub(crate) fn lose_legs(&mut self, write_log: &mut WriteLog) {
         let mut ahead_lost = false;
         for key in self.writes.keys() {

@@ -35,15 +35,17 @@ pub(crate) struct Queues {
     pub(super) failed_parts: Vec<(Key, DiskError)>,
     /// Reads that only the peer can answer, and that wait for it.
     pub(crate) parked_reads: VecDeque<ParkedRead>,
-    /// Writes that are over on both replicas, and whose guests may not be answered yet.
+    /// Writes that have ended on both replicas, but cannot be answered yet, for example while the lease has expired.
     pub(super) blocked: Vec<Key>,
-    /// Reads that are repeated once their guests may see the data.
+    /// Reads whose result was dropped, because the gate was closed or the replicas might differ. They are repeated
+    /// later.
     pub(super) blocked_reads: Vec<Key>,
-    /// Partial writes whose first or last block could not be read, and whose guests must not get that error yet.
+    /// Unaligned writes whose first or last block could not be read for the read-modify-write, at a time when guests
+    /// could not be answered. They start again later, when the peer may be able to supply the block.
     pub(super) blocked_edges: Vec<Key>,
     /// Writes that the peer will not answer any more, because the session ended.
     pub(super) lost_legs: Vec<Key>,
-    /// Writes that wait for the activity log, in order.
+    /// Writes that wait until the activity log lists their extents, in order of arrival.
     pub(super) cold: VecDeque<Key>,
 }
 

@@ -113,9 +113,10 @@ impl Engine {
     }
 
     /// Reads blocks from the peer because the local disk failed to, or there is none. Only a peer that is equal may
-    /// answer: it is in `in_sync` and no block is marked (interleavings F16). If the peer has the only good replica
-    /// and is away, the read waits for it; if the peer is only slow, the read waits for room in its window. If this
-    /// disk was the only good one, the read waits, too, like all other requests.
+    /// answer: it is in `in_sync` and no block is marked as dirty, so its data cannot be stale (F16). If the peer has
+    /// the only good replica and is away, the read waits for it; if the peer is only slow, the read waits for room in
+    /// its window. If the only good replica was the local one and has failed, the read waits, too, like all other
+    /// requests.
     pub(crate) fn read_from_peer(
         &mut self,
         what: DiskOp,
@@ -290,7 +291,8 @@ impl Engine {
         }
     }
 
-    /// Blocks that were read for a guest have arrived, from either replica, or those that are copied from the peer.
+    /// Passes the result of a read, from either replica, to its owner: an unaligned write, a guest's read, or the
+    /// resync of this Primary's own disk.
     pub(crate) fn on_guest_blocks(
         &mut self,
         what: DiskOp,
@@ -362,8 +364,8 @@ impl Engine {
 }
 
 impl GuestIo {
-    /// Whether the peer reads blocks that guests wait for. What is copied to this Primary's own disk does not count: a
-    /// bad sector may take minutes, and would then cost one session after the other.
+    /// Whether the peer reads blocks that guests wait for. Reads for a resync of this Primary's own disk (`OwnRead`) do
+    /// not count: a bad sector on the peer may take minutes, and would make one session after the other time out.
     pub(crate) fn reads_from_peer(&self) -> bool {
         let mut reads = self.remote_reads.iter();
         reads.any(|(_, remote)| !matches!(remote.for_op, DiskOp::OwnRead(_)))

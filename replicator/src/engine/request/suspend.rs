@@ -1,10 +1,10 @@
 //! `suspend-io`: holds guests' writes, and makes earlier ones durable on every replica that the view counts on.
 //!
-//! It is for snapshots. While a suspension is *settled*, the backing device of every replica in `in_sync` holds
-//! exactly the acknowledged writes on stable storage, so snapshots taken then are equal. (Long zeroes pause: both
-//! have the same part of them.) Reads and flushes go on, but no read overtakes a held write of its blocks: the
-//! writing client may be gone, and the next client must not see the old data and later find it changed. A verify
-//! waits, because a repair writes.
+//! It is for snapshots. While a suspension is *settled*, the backing device of every replica in `in_sync` holds exactly
+//! the acknowledged writes on stable storage, so snapshots taken then are equal. (A long write of zeroes pauses at the
+//! same point on both replicas.) Reads and flushes go on, but no read overtakes a held write of its blocks: the writing
+//! client may be gone, and the next client must not see the old data and later find it changed. A verify waits, because
+//! a repair writes.
 //!
 //! A suspension belongs to an activation. It ends with `resume-io`, or when the role ends for any reason; clients
 //! then send the held requests again to the node that serves next, like all unanswered ones. Nothing else ends
@@ -28,8 +28,8 @@ use crate::types::RequestId;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Suspend {
     stage: Option<Stage>,
-    /// Held writes, and reads of the blocks that they write, in order of arrival. The sessions limit how many
-    /// requests a guest may have under way, as for `Queues::held`.
+    /// Held writes, and reads of the blocks that they write, in order of arrival. The queue is bounded because each
+    /// client connection limits its requests in flight.
     held: VecDeque<GuestRequest>,
     /// `resume-io` has ended the suspension, and this node has had no lease since: another one may have served.
     resume_awaits_lease: bool,
@@ -54,7 +54,8 @@ impl Suspend {
         self.held.iter()
     }
 
-    /// Counts a resume once there is a lease. Returns whether the round is due now, because no write is under way.
+    /// Counts a finished `resume-io` once this node has a lease. Returns `true` when the last earlier write has ended
+    /// (`is_idle`), so that the caller starts the flush round.
     pub(super) fn advance(&mut self, has_lease: bool, is_idle: bool, out: &mut Outbox) -> bool {
         if self.resume_awaits_lease && has_lease {
             self.resume_awaits_lease = false;
@@ -173,8 +174,8 @@ impl GuestIo {
         None
     }
 
-    /// The flush round that began after the last write has ended. It settles nothing if it retired nothing, or
-    /// did not reach a peer that counts by now.
+    /// Called when the suspension's flush round has ended. If the round has not made the writes `durable` on every
+    /// in-sync replica, the suspension goes back a stage, and flushes again.
     pub(super) fn on_suspend_round(&mut self, durable: bool, out: &mut Outbox) {
         if self.suspend.stage != Some(Stage::Flush) {
             return;
@@ -189,6 +190,7 @@ impl GuestIo {
         out.push(Action::Event(Event::Changed));
     }
 
+    /// The payload bytes of the writes that a suspension keeps in memory.
     pub(crate) fn suspended_bytes(&self) -> usize {
         if !self.is_suspended() {
             return 0;

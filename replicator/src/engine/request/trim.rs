@@ -1,11 +1,14 @@
 //! Decides what a guest's trim does (docs/dev/design.md#trim-and-thin-volumes).
 //!
-//! A trim says that these blocks are not needed any more. If the disks of *both* replicas free the space and then
-//! read zeroes, it is carried out as a write of zeroes that may unmap. Otherwise zeroes would have to be written,
-//! to a disk that gains nothing by it, so the trim does nothing: no block is marked, and nothing is sent.
+//! A trim says that these blocks are not needed any more. If the disks of *both* replicas free the space and then read
+//! zeroes, it is carried out as a write of zeroes that may unmap. Otherwise zeroes would have to be written, to a disk
+//! that gains nothing by it, so the trim does nothing: no block is marked as dirty, and nothing is sent.
 //!
 //! Invariant: the Primary decides, and both replicas hold the same afterwards. What is known of the disks only
 //! says whether a trim is worthwhile; one that is carried out reads as zeroes on any disk.
+//!
+//! A resource can have several volumes, each with its own disk. `Places` is a set of these volumes, and `config.row`
+//! maps the resource's blocks to them.
 
 use super::GuestIo;
 use crate::engine::EngineConfig;

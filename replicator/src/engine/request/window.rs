@@ -1,4 +1,5 @@
-//! How many bytes of large writes may be under way: enough to keep the link busy, and no more.
+//! Sizes the *window*, the bytes of a resource's large writes that may be in flight to the peer: enough to keep the
+//! link busy, and no more.
 //!
 //! Everything on the link arrives in order, so whatever else is queued there only delays a commit. At 1 Gbit/s, 192 KiB
 //! fill the link if the disks answer at once, but a disk that takes 10 ms needs more than a megabyte.
@@ -13,6 +14,10 @@
 //!
 //! A *commit* is a guest's FLUSH or FUA write, and a *part* is a slice of a large write. Idle time of the link beyond
 //! an allowed share accumulates as *debt*, which busy time pays off.
+//!
+//! A *stream* is the large writes of one resource, and its *neighbours* are the streams of the host's other resources,
+//! which share the link. Each resource reports its use of the link as a `LinkUse`, and gets the host's sum back. The
+//! size is adapted once per *period* ([`PERIOD`]).
 
 use core::time::Duration;
 use std::collections::VecDeque;
@@ -24,7 +29,7 @@ use crate::types::slab::Key;
 
 /// Shortest part into which a write is cut: half a millisecond at 1 Gbit/s, and the usual chunk of a thin pool.
 const PART_LEN_MIN: u64 = 64 << 10;
-/// The same on the slowest links: 1.4 ms at 100 Mbit/s.
+/// The shortest part on the slowest links: 1.4 ms at 100 Mbit/s.
 const SLOW_PART_LEN_MIN: u64 = 16 << 10;
 /// A link is slow if it has never carried [`PART_LEN_MIN`] in this time.
 const PART_TIME: Duration = Duration::from_millis(1);
@@ -42,7 +47,8 @@ const SHRINK_PARTS: u64 = 8;
 const TOLERANCE: Duration = Duration::from_millis(500);
 /// A busy link makes up for any debt within this time. It keeps the window open between the stalls of a disk.
 const MEMORY: Duration = Duration::from_secs(3);
-/// A queue that a part meets shows that neighbours have kept the link busy for at most so many times its length.
+/// If a part had to queue behind neighbours, they are assumed to have kept the link busy before it, for at most this
+/// many times its queueing delay. That time does not count as idle.
 const GAP_PER_QUEUE: u32 = 8;
 
 /// What a window is sized for. Each width learns its own size.
@@ -86,9 +92,9 @@ impl Width {
 pub(super) struct Window {
     /// In the order in which they began. Each stays until it and all before it have ended.
     parts: VecDeque<WindowPart>,
-    /// Their sum.
+    /// The total bytes of `parts`.
     bytes: u64,
-    /// How many parts have begun; it wraps around.
+    /// How many parts have begun; it wraps around. [`Self::is_full`] derives an evenly spread fraction from it.
     begun: u8,
     /// When the link was done with the last part that has left the window.
     link_free_at: Instant,
@@ -96,7 +102,7 @@ pub(super) struct Window {
     host: LinkUse,
     /// The most bytes that all streams together have sent in [`PART_TIME`], as the mean of a period.
     peak: Option<u64>,
-    /// By [`Width`].
+    /// The learned size for each [`Width`].
     sizes: [Size; 2],
 }
 
@@ -135,8 +141,9 @@ impl Window {
         size.learned.clamp(least, BYTES_MAX)
     }
 
-    /// A window of 2.25 parts admits a third one in a quarter of the cases. With whole parts only, one of two equal
-    /// streams could keep twice the share of the other.
+    /// Whether the next part must wait. A fraction of a part is honoured on average: a window of 2.25 parts admits a
+    /// third one in a quarter of the cases. With whole parts only, one of two equal streams could keep twice the share
+    /// of the other.
     pub(super) fn is_full(&self, width: Width) -> bool {
         let margin = self.part_len(width) * u64::from(self.begun.reverse_bits()) / 256;
         self.bytes > 0 && self.bytes + margin >= self.size(width)
@@ -222,8 +229,9 @@ impl Window {
         let Trip { sent, transit, .. } = trip;
         let arrived_at = sent.plus(transit);
         let needed_at = part.held_since.unwrap_or(sent).max(self.link_free_at);
-        // Neighbours fill this stream's gaps: until their last known arrival, and, if this part has met their queue, for
-        // as long as it takes to learn of an arrival.
+        // A gap between this stream's parts is not idle time if neighbours used the link in it. They did so until their
+        // last known arrival (`link_used_at`). Their reports come late, so if this part met a queue, a further time
+        // (`filled`) is estimated from that delay.
         let size = &self.sizes[part.width as usize];
         let mut filled = Duration::ZERO;
         if size.neighbours > 0 && size.queue > 0 {
@@ -263,7 +271,7 @@ impl Window {
 #[derive(Clone, Copy, Debug, Default)]
 struct Usage {
     bytes: u64,
-    /// In which a part was in transit, or waited for the window.
+    /// The time in which a part was in transit, or waited for the window.
     time: Duration,
     /// The share of `time` in which the link carried nothing.
     idle: Duration,
@@ -283,7 +291,7 @@ struct Size {
     learned: u64,
     /// The size that keeps the link from idling, as far as that was needed.
     grown: u64,
-    /// For how much longer the link has idled than it may. The window shrinks only once that is made up for.
+    /// The idle time of the link beyond its allowed share. The window shrinks only once that is made up for.
     debt: Duration,
     /// The number of other streams in the last period.
     neighbours: u64,
@@ -293,7 +301,7 @@ struct Size {
     off_link: u64,
     /// The least time that a part spent there.
     latency: Duration,
-    /// The bytes that it needs there for an equal share, at least.
+    /// The least bytes that the stream needs on the disks and in the round trip to get an equal share of the link.
     base: u64,
     /// What the link has done since the last adaptation.
     period: Usage,
@@ -338,9 +346,11 @@ impl Size {
         } else {
             self.grown
         };
+        // `host_time / time` is the number of streams. This rounds it, and subtracts the own stream.
         self.neighbours = scaled(1, period.host_time - time / 2, time);
         self.queue = scaled(period.host_bytes, terms.queue, time);
-        // The fixed half of a part lets a stream recover whose neighbours are not known here.
+        // Half a part is always added, so that a stream can regain its share from traffic that this host does not know
+        // of.
         let share = equal_share(terms.queue) + part_len_min / 2;
         // The lower of two periods, so that a single stall does not count.
         let off_link = scaled(period.off_link, PERIOD, time);

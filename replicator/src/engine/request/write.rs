@@ -446,7 +446,7 @@ impl Engine {
         let first_time = over && !submitted.released;
         submitted.released |= over;
         let (request, fua, mut submitted) = (write.request, write.fua, *submitted);
-        // The stricter terms count: those when the write was sent, or those now.
+        // `flush-sync` may have been turned on since the write was sent. A FUA write then waits for the peer after all.
         submitted.promised &= !fua || self.flushes_here_only();
         if first_time {
             self.release_write(key, out);
@@ -537,11 +537,12 @@ impl Engine {
         self.authority.active_view()?;
         if !self.strict() {
             return match (submitted.local, submitted.peer) {
-                // Nothing can be recalled from a peer that still works on the write.
+                // Wait for the local leg. If it has failed, wait for the peer's leg, too, since the write may still
+                // land there after an error was reported.
                 (Leg::Pending, _) | (Leg::Failed(_) | Leg::Unneeded, Leg::Pending) => None,
                 // If the disk has failed since, it may have lost the write, which waits like all others.
                 (Leg::Done, _) => self.local_usable().then_some(Ok(())),
-                // The write may still land, so no error may say that it did not.
+                // A local write that timed out may still land, so it must not be reported as failed.
                 (Leg::Failed(DiskError::Timeout), _) => None,
                 // Both replicas failed together. The client sends the write again once this one is attached again.
                 (Leg::Failed(_), Leg::Lost) if !self.local_usable() => None,
@@ -671,7 +672,8 @@ impl Engine {
         write.is_none_or(|write| self.disk.acquire_extents(write.range))
     }
 
-    /// Submits waiting writes in order of arrival: none can overtake a large one for ever (interleavings F19).
+    /// Submits waiting writes in order of arrival: a large write that needs many extents cannot be overtaken for ever
+    /// (F19).
     pub(super) fn pump_activity_log(&mut self, out: &mut Outbox) {
         // The activity log cannot list the write, and the peer keeps marks for this replica only once the Leave is
         // prepared. If it were sent now, the write could be there and not here, without any record (promise 4).
@@ -707,7 +709,7 @@ impl Engine {
     /// an extent that later writes wait for, and pay a flush round and a transaction to get it back.
     ///
     /// Writes overtake only at the end of a transaction, and the next one is for the oldest write, so none starves
-    /// (interleavings F19). Each holds the lock of its blocks, so their order does not matter.
+    /// (F19). Each holds the lock of its blocks, so their order does not matter.
     fn submit_hot_writes(&mut self, out: &mut Outbox) {
         let mut position = 0;
         while self.local_usable()

@@ -8,7 +8,8 @@
 //! Invariant: requests for the same bytes begin in the order of their arrival. So no zeroes land on newer data, not
 //! even after the client that asked for them is gone (docs/dev/design.md#departing-clients).
 //!
-//! Rejected: a lock on the rest. A resync would wait for it, and the zeroes may be waiting for the resync.
+//! The rest of a request is deliberately not locked. A resync would wait for it, and the zeroes may be waiting for the
+//! resync.
 //!
 //! A *suspension* is an operator's `suspend-io`, during which zeroes pause.
 //!
@@ -30,7 +31,7 @@ use crate::types::{ByteLen, DiskError, Instant, RequestId};
 pub(crate) struct Zeroing {
     /// In order of arrival.
     queue: VecDeque<Waiting>,
-    /// The last turn that was given, see [`Zeroes::turn`].
+    /// The counter for round robin among requests for zeroes: the highest [`Zeroes::turn`] assigned so far.
     turn: u64,
     /// Parts that were begun. Those that have ended are removed when there may be room for another one.
     begun: Vec<Key>,
@@ -39,7 +40,7 @@ pub(crate) struct Zeroing {
 #[derive(Clone, Debug)]
 struct Waiting {
     asked: Asked,
-    /// How many earlier requests in the queue have not begun yet with some bytes of this one. They go first.
+    /// The number of earlier requests in the queue whose remaining bytes overlap this one. It may begin when this is 0.
     blockers: usize,
 }
 
@@ -249,7 +250,7 @@ impl GuestIo {
 
     /// Place in the queue of the request that may begin now.
     fn next_in_zeroing(&mut self, write_log: &WriteLog, is_held: bool) -> Option<usize> {
-        // The waiting parts are of an earlier write, and have no lock yet.
+        // `waiting_parts` belong to an earlier write and have no lock yet, so nothing may overtake them.
         let has_room = self.queues.waiting_parts.is_empty()
             && self.writes.len() < Engine::WRITES_MAX
             && self.reads.len() < Engine::READS_MAX;

@@ -1,4 +1,5 @@
-//! `resize`: makes the volume larger, first on both replicas and then in the view (interleavings F24).
+//! `resize`: makes the volume larger, first on both replicas and then in the view. Since the size is part of the view,
+//! a takeover never makes the volume small again (F24 in docs/dev/rules.md).
 //!
 //! ```text
 //! Primary, mirroring                           Secondary
@@ -16,9 +17,9 @@
 //! guests do not wait. The request to zero them is sent in the session, in order with its writes, so a late one can
 //! never zero what guests have written since.
 //!
-//! A further volume joins in the same way: its blocks follow those of the others (`volumes.rs`). `Grow` identifies
-//! where all volumes start then, so that two different volumes are not taken for one. So does a further segment of an inner
-//! volume, and the tombstone that removes one.
+//! A further volume joins in the same way: its blocks follow those of the others (`volumes.rs`). `Grow` then carries a
+//! checksum of the new layout, `joins`, so that both nodes add the same volume. A further segment and a tombstone are
+//! appended in the same way.
 //!
 //! On disk the pages of the larger bitmap are written first, then the superblock with the new size. Both superblock
 //! copies and the activity log stay where they are.
@@ -31,6 +32,9 @@
 //! A *segment* is a range of the row that belongs to one volume; a volume that is not the last one grows by a further
 //! segment at the row's end. A *tombstone* is a small entry at the row's end that records the removal of a volume. An
 //! *order* is the Primary's command to grow, and a *run* is one node's share of the work.
+//!
+//! The file also stores the measured sizes of the devices ([`Room`]), and decides when the configured row may be
+//! replaced.
 
 use super::volumes::{joining, may_join};
 use crate::engine::disk::growth::{Growth, GrowthStep};
@@ -49,7 +53,7 @@ use crate::types::{
 /// How long the devices of the attached replica are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Room {
-    /// Grows with each measurement.
+    /// A counter that increases with each measurement.
     pub number: u64,
     /// All volumes end to end, in bytes.
     pub device: ByteLen,
@@ -70,7 +74,7 @@ impl Room {
 /// State of an order to make the volume larger.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GrowReport {
-    /// Grows with each order.
+    /// A counter that increases with each order.
     pub number: u64,
     /// Blocks of the larger volume.
     pub to_blocks: u64,
@@ -303,8 +307,8 @@ impl Engine {
 
     // --- The Primary's order -----------------------------------------------------------------
 
-    /// Starts to make the volume larger. `joins`: what [`joining`] returns if the volumes that join are the
-    /// intended ones.
+    /// Starts to enlarge the row to `to` blocks. `joins` is the checksum of the intended layout if volumes join, and
+    /// otherwise 0.
     pub(crate) fn begin_grow(&mut self, to: BlockCount, joins: u32, out: &mut Outbox) {
         if self.grow.order.is_some() {
             return;
@@ -325,7 +329,8 @@ impl Engine {
         if range.is_empty() {
             return self.grow.end_report(GrowEnd::Done, out);
         }
-        // Another volume may wait there since the order was given, and its disk may hold data.
+        // The configuration may have changed since the order was given. These blocks could then belong to another
+        // volume, whose data must not be zeroed.
         if joins != joining(&self.config, range) {
             return self.grow.end_report(GrowEnd::OtherVolumes, out);
         }
@@ -368,6 +373,7 @@ impl Engine {
             .then_some(view.number)
     }
 
+    /// Handles the Secondary's answer to `Grow`.
     pub(crate) fn on_peer_grown(
         &mut self,
         id: WriteId,
@@ -436,6 +442,8 @@ impl Engine {
 
     // --- The Secondary is asked --------------------------------------------------------------
 
+    /// Handles the Primary's `Grow`: begins to zero the new blocks, or answers with an error if this node has no room
+    /// for them, or is configured with other volumes.
     pub(crate) fn on_grow(&mut self, id: WriteId, range: BlockRange, joins: u32, out: &mut Outbox) {
         let mirrors = self
             .peer

@@ -8,12 +8,12 @@
 use crate::engine::GuestKind;
 use crate::types::{BLOCK_LEN, BlockCount, ByteLen, ByteOffset, VolumeRow};
 
-/// What the engine gets for one request.
+/// A guest's request, with its offsets translated into the row.
 #[derive(Debug)]
 pub enum Routed {
     /// The request is within one segment.
     Whole(GuestKind),
-    /// Its part in each segment, in the order of the volume's bytes.
+    /// The request crosses segments. These are its parts, in the order of the volume's bytes.
     Parts(Vec<GuestKind>),
 }
 
@@ -52,6 +52,7 @@ pub fn route(row: &VolumeRow, place: usize, mut kind: GuestKind) -> Routed {
         | GuestKind::Trim { offset, len, .. }
         | GuestKind::Zeroes { offset, len, .. } => (offset, *len),
     };
+    // The common case: each volume is a single segment, and none was removed.
     if row.is_plain() && place < row.count() {
         offset.0 = offset.0.saturating_add(row.offset(place).0);
         return Routed::Whole(kind);
@@ -60,7 +61,8 @@ pub fn route(row: &VolumeRow, place: usize, mut kind: GuestKind) -> Routed {
     let covered = spans(row, place, asked, len).map(|it| it.1.0).sum::<u64>();
     let first = spans(row, place, asked, len).next();
     *offset = match first {
-        // A hole would acknowledge a write, and lose it.
+        // The volume was removed, and has no disk. The engine would acknowledge a write to its old blocks, and lose the
+        // data.
         _ if row.disk_index(place).is_none() => ByteOffset(u64::MAX),
         _ if len.0 == 0 => ByteOffset(0),
         Some((at, own)) if own == len => at,
@@ -73,6 +75,7 @@ pub fn route(row: &VolumeRow, place: usize, mut kind: GuestKind) -> Routed {
     Routed::Whole(kind)
 }
 
+/// Splits a request into one request for each of the `spans`, each with its share of the payload.
 fn parts(kind: &GuestKind, spans: impl Iterator<Item = (ByteOffset, ByteLen)>) -> Vec<GuestKind> {
     let mut done = 0;
     let part = |(offset, len): (ByteOffset, ByteLen)| match *kind {

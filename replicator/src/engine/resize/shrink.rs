@@ -1,4 +1,5 @@
-//! `volume del` while guests use the other volumes: the last one is closed, and then leaves the view
+//! Removes a resource's last volume (`volume del`) while guests use the others. The Primary closes the volume to new
+//! requests, drains it, and then has the controller propose a view with the smaller size
 //! (docs/dev/design.md#growing-adding-and-removing).
 //!
 //! ```text
@@ -53,7 +54,7 @@ impl Shrink {
 struct ShrinkRequest {
     /// Blocks of the volumes that stay.
     to: BlockCount,
-    /// The view in which nobody had the volume.
+    /// The view in which the command has checked that no guest uses the volume. The order ends if the view changes.
     view: ViewNumber,
     /// `Event::ResizePrepared` was sent: only a view, or the end of this activation, ends the order now.
     is_reported: bool,
@@ -66,12 +67,13 @@ impl Engine {
             return;
         }
         let row = self.config.row.up_to(self.volume_blocks());
-        // Behind the start of the last volume there may be segments of others.
+        // Only a plain row, in which each volume is one contiguous range, can be cut off at the start of its last
+        // volume. Otherwise ranges of other volumes may lie behind that point.
         let is_last = row.is_plain() && row.is_several() && row.start(row.last_place()).0 == to.0;
         if !is_last || self.mirrored_view() != Some(view) || self.grow.is_running() {
             return self.shrink.end(out);
         }
-        // It would go on into the volume, and its repairs are writes.
+        // A running verify would go on into the closed volume, and its repairs would write there.
         self.end_verify(VerifyEnd::Stopped, out);
         let is_reported = false;
         self.shrink.order = Some(ShrinkRequest {
@@ -82,8 +84,10 @@ impl Engine {
         out.push(Action::Event(Event::VolumeClosed));
     }
 
-    /// The size of the view as it counts for guests: a volume that is leaving has left.
+    /// The size against which guests' requests are checked. A volume that is being removed counts as gone already.
     pub fn offered_blocks(&self) -> BlockCount {
+        // A volume that cannot be cut off is removed by a growth instead, which appends a small *tombstone* entry. This
+        // returns the size with that tombstone, so that callers treat the volume as removed.
         if let Some(range) = self.grow.ordered()
             && self.config.row.removed_by(range).next().is_some()
         {
@@ -93,6 +97,8 @@ impl Engine {
         order.map_or_else(|| self.volume_blocks(), |order| order.to)
     }
 
+    /// Continues the order: waits until no request for the volume is left and its writes are retired, and then asks the
+    /// controller for the smaller view. It gives up if the replicas are no longer mirrored in the same view.
     pub(crate) fn pump_shorten(&mut self, out: &mut Outbox) {
         let Some(order) = self.shrink.order.filter(|it| !it.is_reported) else {
             return;
@@ -103,7 +109,8 @@ impl Engine {
         if self.guests.has_requests_beyond(order.to) {
             return;
         }
-        // The reads that found these have ended, and no other can.
+        // Drop the queued repairs of unreadable blocks, which could write to the volume. No read of it is left to queue
+        // new ones.
         self.repair.forget();
         if self.write_log.unretired().any(|it| it.end().0 > order.to.0) {
             if !self.rounds.is_running() {
@@ -126,7 +133,8 @@ impl Engine {
             return;
         };
         if view.size_blocks <= order.to.0 && !self.peer.is_mirroring() {
-            // A resync has begun since the proposal, with the old size. The next one leaves the volume out.
+            // A resync may have begun since the proposal, with the old size. End its session, so that the next
+            // handshake uses the new size.
             self.end_session(CloseReason::DiskChanged, out);
         }
         self.shrink.end(out);

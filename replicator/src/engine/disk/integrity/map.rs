@@ -22,7 +22,8 @@ use crate::types::{BlockIndex, BlockRange, ByteLen, ByteOffset, Instant};
 
 /// Most pages in one read of the map: 256 KiB, for a trim that needs many.
 const RUN_PAGES_MAX: u16 = 64;
-/// Most pages that one search for a page to drop looks at. If it finds none, a later one drops two.
+/// Most pages that one search for a page to drop looks at. If the search finds none, the cache exceeds its limit until
+/// a later search drops more pages.
 const SEARCH_MAX: usize = 256;
 
 /// The pages in memory.
@@ -34,7 +35,7 @@ pub(crate) struct IntegrityMap {
     /// Pages that no operation uses are dropped beyond this number.
     pages_max: usize,
     pages: BTreeMap<MapPageNr, Page>,
-    /// How many of them have [`Page::changed`].
+    /// The number of pages with checksums that are not on the disk yet.
     changed: usize,
     /// Where the search for a page to drop goes on.
     clock_hand: MapPageNr,
@@ -57,7 +58,7 @@ struct Page {
     /// Reads and writes of its blocks that wait or are on the disk.
     reads: u32,
     writes: u32,
-    /// When a checksum last changed, if the disk lacks that.
+    /// When a checksum of the page last changed. `None`: the page has no unwritten change.
     changed: Option<Instant>,
 }
 
@@ -75,12 +76,12 @@ enum OnDisk {
 /// A read or write of data, from its admission to its completion.
 #[derive(Clone, Copy, Debug)]
 struct Job {
-    /// Its blocks, as far as the map has them.
+    /// The blocks of the operation, without those beyond the end of the map.
     range: BlockRange,
     writes: bool,
     is_on_disk: bool,
-    /// This is a read that overlaps a write in flight, so it may see either content, and is not checked. Only reads for
-    /// digests do that; all others hold a lock.
+    /// This is a read that overlaps a write in flight, so it may see either content, and is not checked. Only reads
+    /// that compute digests for a comparison with the peer can do that; all others hold a range lock.
     raced: bool,
 }
 
@@ -122,7 +123,7 @@ impl IntegrityMap {
             DiskCommand::Write { range, .. } | DiskCommand::Zeroes { range, .. } => (*range, true),
             DiskCommand::FindHoles { .. } | DiskCommand::Flush => return Some(command),
         };
-        // A growth zeroes blocks before the map has them.
+        // An online resize zeroes its new blocks before the map covers them. They get no checksums.
         let end = range.end().min(BlockIndex(self.layout.size().0));
         let job = Job {
             range: BlockRange::between(range.start().min(end), end),
@@ -158,7 +159,8 @@ impl IntegrityMap {
         !self.waiting.is_empty()
     }
 
-    /// The writes that wait. They are not carried out, but must be [ended](Self::end).
+    /// Removes the waiting writes, after their pages could not be zeroed on disk. The caller must fail each of them,
+    /// and call [`Self::end`] for it.
     pub(super) fn take_waiting_writes(&mut self) -> Vec<Key> {
         let writes = (self.waiting).extract_if(.., |(_, it)| !matches!(it, DiskCommand::Read(_)));
         writes.map(|(op, _)| op).collect()
@@ -185,7 +187,7 @@ impl IntegrityMap {
                 continue;
             };
             if job.writes && result.is_none() {
-                // Any part of it may have landed.
+                // Any part of the failed write may have reached the disk.
                 sums.fill(Checksum::UNKNOWN);
             }
             let mut has_changed = job.writes;
@@ -260,8 +262,9 @@ impl IntegrityMap {
         }
     }
 
-    /// Drops a page that is not in use; `false` if there is none among the next few. If the disk flushes too slowly, it may have to be one
-    /// that has changed: what the disk lacks of it is unknown again.
+    /// Evicts one idle page, and returns `false` if there is none among the next [`SEARCH_MAX`]. A page with unwritten
+    /// checksums is evicted only if the cache is full of such pages, as when the disk flushes slowly. Those checksums
+    /// become unknown again.
     fn evict_one(&mut self) -> bool {
         let is_full_of_changes = self.changed >= self.pages_max;
         let is_evictable =
@@ -296,7 +299,8 @@ impl IntegrityMap {
         Some((Run { first, count }, offset, ByteLen(len(count))))
     }
 
-    /// Takes the pages of [`Self::next_read`]. Without `bytes` they could not be read, and say nothing.
+    /// Stores the pages that [`Self::next_read`] asked for. `bytes` is `None` if the read failed; their checksums are
+    /// then unknown.
     pub(super) fn on_read(&mut self, run: Run, bytes: Option<&[u8]>) {
         let mut found = bytes.unwrap_or_default().as_chunks::<PAGE_LEN>().0.iter();
         for nr in (run.first.0..).take(run.count.into()).map(MapPageNr) {
@@ -312,8 +316,8 @@ impl IntegrityMap {
         }
     }
 
-    /// The pages to make durable so that waiting writes may begin. One such request is under way at a time, and the
-    /// next one takes all that came meanwhile.
+    /// The zeroed pages that must be durable before the waiting writes may begin. One such request is under way at a
+    /// time, and the next one takes all that came meanwhile.
     pub(super) fn next_opening(&mut self) -> Option<Vec<MetaPage>> {
         if !self.opening.is_empty() || self.unopened.is_empty() {
             return None;
@@ -397,7 +401,8 @@ impl Page {
         Some(&mut self.sums.as_mut()?[at(piece.start())..at(piece.end())])
     }
 
-    /// Returns `true` once if a write waits for this page to be zeroed on the disk.
+    /// Moves a closed page to `Opening` if a write waits for it. Returns whether it did, so that the caller queues the
+    /// page to be zeroed.
     fn begins_to_open(&mut self) -> bool {
         let begins = self.writes > 0 && self.sums.is_some() && self.on_disk == OnDisk::Closed;
         if begins {
