@@ -20,6 +20,9 @@
 //!
 //! A *survey* asks a thin pool which ranges of a volume are unallocated. A *claim* is the right of a mapped volume's
 //! kernel block device to write; it is lost once others may have written. *Beacons* are the nodes' heartbeats.
+//!
+//! The *voter store* is this node's quorum state, a file on the host's root disk. A *drill* is a failover test that an
+//! operator starts. A *mapped* volume is one that this host uses through a kernel NBD device.
 
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, TcpListener};
@@ -127,7 +130,7 @@ pub struct NbdTcp {
     pub listener: TcpListener,
     /// Certificates for TLS; `None`: clear text, on a loopback address.
     pub certificates: Option<Arc<Certificates>>,
-    /// Whether an empty export name means the only resource that is configured.
+    /// Whether exactly one resource is configured, so that an empty export name selects it.
     pub has_default: bool,
     /// The socket was inherited. Clients that wait in it are accepted once the resources that were up serve again,
     /// or after about a second.
@@ -505,7 +508,7 @@ pub trait ShardSink: Send {
     }
     /// Takes the handles for health probes of a resource's disks, whenever those disks change.
     fn report_disks(&self, _resource: ResourceId, _probes: DiskProbes) {}
-    /// Takes the reasons against FUA for a resource's disks, when they change.
+    /// Takes the reasons why a resource's disks get a write and a flush instead of a FUA write, whenever they change.
     fn tell_flush_reasons(&self, _resource: ResourceId, _reasons: FlushReasons) {}
     /// The present `[net] compression`. It is asked for each large payload, so that a change needs no new session.
     fn compression(&self) -> Compression {
@@ -513,7 +516,7 @@ pub trait ShardSink: Send {
     }
     /// Takes the state of a resource's link, and what it has saved since the last call.
     fn tell_compression(&self, _resource: ResourceId, _state: CompressionState, _saved: Savings) {}
-    /// A client has got an I/O error. Of many, one is reported with each snapshot.
+    /// A client has got an I/O error. If there are many, only one is reported for each published snapshot.
     fn tell_client_error(&self, _resource: ResourceId, _at: Instant, _error: GuestError) {}
 }
 

@@ -19,12 +19,14 @@ use twinblk_host::disk_load::Backing;
 
 const INTERVAL: Duration = Duration::from_millis(250);
 
-/// For each resource in doubt, the last count of completed requests below each of its devices.
+/// For each resource in doubt, the last sample: how much I/O the physical disks below each of its devices had
+/// completed.
 #[derive(Default)]
 pub(super) struct BusyDisks(BTreeMap<Key, Vec<u64>>);
 
 impl BusyDisks {
-    /// Takes a sample, and has the next one taken, for as long as the engine has doubts.
+    /// Samples the devices of the resource `key`, and tells its engine which of them are busy, so that it extends their
+    /// timeout. Sets a timer for the next sample, unless the engine no longer doubts its disk.
     pub(super) fn sample(
         &mut self,
         io: &mut Reactor,
@@ -42,6 +44,7 @@ impl BusyDisks {
         let Some(devices) = status.and_then(|status| status.devices) else {
             return;
         };
+        // The engine names a data device by its volume's position in the resource, and the metadata device by `None`.
         let places = resource.setup().row.disk_places().map(Some);
         let devices = Vec::from_iter(places.zip(devices.disks).chain([(None, devices.meta)]));
         let counts = Vec::from_iter(

@@ -22,7 +22,8 @@ use super::handover::{Moved, MovedTo};
 use super::resources::Resource;
 
 impl Shard {
-    /// Breaks for [`ShardCommand::Stop`]. A command for a resource that was just removed is too late, and is dropped.
+    /// Carries out one command. Returns `Break` for [`ShardCommand::Stop`]. A command for a resource that was just
+    /// removed is too late, and is dropped.
     pub(super) fn on_command(&mut self, command: ShardCommand) -> ControlFlow<()> {
         let (io, resources) = (&mut self.io, &mut self.resources);
         match command {
@@ -229,8 +230,9 @@ impl Shard {
         self.resources.push(key, input);
     }
 
-    /// Keeps clients out of a replica that is promoted with a marker, whatever the records of tasks say. No volume is
-    /// overwritten under its user, so a marker in one that is in use is that user's own data.
+    /// Locks clients out of a replica that is being promoted while one of its volumes has the marker, even if the
+    /// daemon has no record of an unfinished restore. A volume that is in use is exempt: a restore never overwrites a
+    /// volume under its user, so the marker must be that user's own data.
     fn lock_if_half_written(&mut self, key: Key, size: BlockCount) {
         if let Some(resource) = self.resources.get(key)
             && resource.role() != Role::Primary

@@ -1,4 +1,5 @@
-//! The one writer of configuration files, for the daemon and `twinadm`.
+//! Creates, replaces and removes configuration files under a lock. The daemon and `twinadm` change them only through
+//! this module.
 //!
 //! A caller locks the directory, reads what it wants to change, and writes. A script of root can take the same lock
 //! with `flock`. Readers need none: each file is replaced atomically.
@@ -83,7 +84,8 @@ impl ConfigEditor {
         }
     }
 
-    /// Durably replaces or creates a file. Its owner, mode, encoding and line endings stay, and a symbolic link to it.
+    /// Durably replaces or creates a file. Its owner, mode, encoding and line endings are preserved. If `path` is a
+    /// symbolic link, its target is replaced.
     ///
     /// # Errors
     /// If the new text may not be durable.
@@ -106,7 +108,7 @@ impl ConfigEditor {
         }
     }
 
-    /// Durably deletes a file, if it exists. Of a symbolic link, the target stays.
+    /// Durably deletes a file, if it exists. If it is a symbolic link, only the link is deleted.
     ///
     /// # Errors
     /// If it may still be there.

@@ -1,6 +1,6 @@
 //! Finds write caches that no flush reaches.
 //!
-//! The kernel drops flushes and FUA at each device that it takes for write-through. Device-mapper decides that when it
+//! The kernel drops flushes and FUA at each device that it considers write-through. Device-mapper decides that when it
 //! loads a table. So if a disk's cache is turned on below an active logical volume, the disk says "write back", the
 //! volume still says "write through", and a power cut loses writes that were acknowledged as durable.
 //!
@@ -27,16 +27,18 @@ const UNFLUSHED: [&str; 5] = [
 pub struct UnflushedCache {
     /// The kernel's name of the disk, such as `sdb`.
     pub disk: String,
-    /// The devices that drop the flushes, from the disk upwards. Each inherits from those before it.
+    /// The devices that drop the flushes, from the disk upwards. Each one has inherited its write-through mode from
+    /// those below it.
     pub dropped_by: Vec<Layer>,
 }
 
 /// A device that says "write through".
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Layer {
-    /// The disk itself or an array, by the kernel's name. Somebody has written that to its `queue/write_cache`.
+    /// The disk itself or an array, by the kernel's name. Somebody has written "write through" to its
+    /// `queue/write_cache`.
     Overridden(String),
-    /// A device of device-mapper, by its name there. Its table is older than the cache.
+    /// A device of device-mapper, by its name there. Its table was loaded before the disk's cache was turned on.
     Mapped(String),
 }
 
@@ -71,7 +73,8 @@ pub fn is_in_memory(filesystem: &str, disks: &[String]) -> bool {
     ["tmpfs", "ramfs"].contains(&filesystem) || disks.iter().any(is_ram)
 }
 
-/// Whether there are disks, and all have platters: then a sync cannot be faster than they turn.
+/// Whether `disks` is not empty, and all are rotating hard disks. A sync that completes faster than their rotation
+/// allows suggests that flushes are being dropped.
 pub fn all_rotate(disks: &[String]) -> bool {
     !disks.is_empty() && disks.iter().all(|disk| rotates(Path::new("/sys"), disk))
 }

@@ -1,7 +1,8 @@
-//! Finds out whether dm-crypt lies below a disk, or below the place of a future one.
+//! Finds out whether a disk is encrypted, by dm-crypt or by ZFS. The disk may be a block device or a file, and need not
+//! exist yet.
 //!
-//! A pool on LUKS whose filesystem is not mounted is an ordinary directory. A copy there is in clear text, and
-//! everything works as before.
+//! This lets a command notice that a new copy of encrypted data would be in clear text. For example, if a filesystem on
+//! LUKS is not mounted, its mount point is an ordinary directory, and an image created there works without any error.
 //!
 //! Each `of_*` function answers whether its argument is encrypted, and `None` means unknown. A device's *place* is its
 //! directory in sysfs. `depth` counts the layers passed, to bound the recursion.
@@ -40,6 +41,7 @@ pub fn of_place(path: &Path) -> Option<bool> {
             let place = |(device, _): &(PathBuf, _)| place_of_device(device);
             of_all(&members.iter().map(place).collect::<Option<Vec<_>>>()?, 0)
         }
+        // Nothing is known of a missing device. A missing file will be on the filesystem of its nearest directory.
         None if is_device(path) => None,
         None => of_disk(nearest_existing(path)),
     }
@@ -80,7 +82,8 @@ fn of_device(place: &Path, depth: usize) -> Option<bool> {
     if !below.is_empty() {
         return of_all(&below, depth + 1);
     }
-    // The kernel does not list the disks below a volume of ZFS.
+    // A device named `zd*` is a ZFS volume. sysfs does not list the disks below it, so ZFS is asked. Any other device
+    // without slaves is a plain disk.
     match place.file_name()? {
         name if name.as_encoded_bytes().starts_with(b"zd") => {
             of_dataset(&dataset_of_volume(name.as_ref())?, depth)

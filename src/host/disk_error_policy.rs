@@ -28,8 +28,11 @@ pub fn behaviour(connection: &Connection, resource: &str) -> Option<OnDisconnect
         ConnectionKind::VhostUser { .. } => {
             is_vhost_socket(socket, resource).then_some(OnDisconnect::Waits)
         }
-        // The directory may have several names, such as /run and /var/run.
+        // A resource's NBD socket is `RESOURCE.sock`. Only the file name is compared, since the directory may have
+        // several names, such as /run and /var/run.
         ConnectionKind::Nbd { delay_secs, pauses } => {
+            // A delay of `DELAY_SECS`, ten years, never runs out, so the guest sees no error, as if it paused on
+            // errors.
             let never_fails = pauses || delay_secs >= Some(DELAY_SECS.into());
             (Path::new(socket).file_stem()? == resource)
                 .then(|| OnDisconnect::of_nbd(delay_secs > Some(0), never_fails))
@@ -37,9 +40,11 @@ pub fn behaviour(connection: &Connection, resource: &str) -> Option<OnDisconnect
     }
 }
 
-/// The behaviour of each such disk in QEMU's `arguments`. A block node counts as stopping on errors only if all hard disks do.
+/// The behaviour of each disk in QEMU's `arguments` that uses a volume of `resource`. The error policy is usually an
+/// option of a `-device`, and devices are not matched to their block nodes here. So a node counts as pausing the guest
+/// on errors only if its own option says so, or if all devices other than CD drives do.
 pub fn in_arguments(arguments: &[String], resource: &str) -> Vec<OnDisconnect> {
-    // JSON and `key=value` become alike.
+    // Normalise JSON options to `key=value`, so that both syntaxes can be searched alike.
     let plain = |value: &str| value.replace("\":", "=").replace(['"', ' '], "");
     let options = Vec::from_iter(
         arguments
@@ -66,6 +71,8 @@ pub fn in_arguments(arguments: &[String], resource: &str) -> Vec<OnDisconnect> {
     options.iter().filter_map(of_option).collect()
 }
 
+/// Whether `path` is a vhost-user socket of `resource`: `vhost/RESOURCE.sock`, or `vhost/RESOURCE.N.sock` for volume N.
+/// A volume's alternative sockets have a further suffix, which `usual_socket` removes.
 fn is_vhost_socket(path: &str, resource: &str) -> bool {
     let rest = usual_socket(path)
         .rsplit_once("/vhost/")

@@ -36,7 +36,8 @@ pub struct OfferedDisk<'p> {
 }
 
 impl<'p> OfferedDisk<'p> {
-    /// The disk with the `configured` path, which is read through `opened`.
+    /// A disk that the configuration names by `configured`. It is read through the path `opened`, which may be
+    /// `/proc/self/fd/N` of a disk that is open already.
     pub fn new(configured: &'p Path, opened: PathBuf, identity: DeviceIdentity) -> Self {
         Self {
             configured,
@@ -45,7 +46,8 @@ impl<'p> OfferedDisk<'p> {
         }
     }
 
-    /// The disk at `other`, as if the configured path led to it. Nothing else is opened, since opening a FIFO blocks.
+    /// The disk at `other`, as if the configured path led to it. This lets the comparison test whether another disk
+    /// matches the samples, too. `None` unless `other` is a file or block device, since opening a FIFO would block.
     pub fn in_place_of(&self, other: &Path) -> Option<Self> {
         let kind = fs::metadata(other).ok()?.file_type();
         (kind.is_file() || kind.is_block_device())
@@ -70,10 +72,12 @@ impl Candidate for OfferedDisk<'_> {
         is_blank(&self.opened, blocks.bytes()).ok()
     }
 
+    /// A checksum of the hardware path at which the disk is plugged in; 0 if that is unknown, as for a file.
     fn location(&self) -> u32 {
         disk_identity::location(&self.opened).unwrap_or(0)
     }
 
+    /// All block devices that are plugged in at `location`.
     fn disks_at(&self, location: u32) -> Vec<Self> {
         let devices = fs::read_dir("/sys/class/block").into_iter().flatten();
         let paths = devices

@@ -1,7 +1,9 @@
-//! Asks who uses a file or device, before it is deleted, overwritten or renamed.
+//! Finds the guests, QEMU processes and loop devices that use a file or device, before it is deleted, overwritten or
+//! renamed.
 //!
-//! A guest that is off has nothing open, and its definition names only its overlay. It still cannot start without the
-//! backing file of that overlay, which may be the snapshot of a template.
+//! Open files alone are not enough, so libvirt's definitions and their backing chains are searched, too. A guest that
+//! is off has nothing open, and its definition names only its overlay. It still cannot start without the backing file
+//! of that overlay, which may be the snapshot of a template.
 
 use std::path::PathBuf;
 
@@ -52,17 +54,18 @@ pub fn users_of(libvirt: &Libvirt, disks: &[PathBuf]) -> Result<Vec<DiskUse>, Li
     Ok(found)
 }
 
-/// A user of `disks` that the kernel knows of.
+/// A QEMU process or a loop device that has one of `disks` open, even if only for reading.
 pub fn opener_of(disks: &[PathBuf]) -> Option<DiskUse> {
     let (disk, opener) = guest_or_loop_reader(disks)?;
     let user = DiskUser::Opener(opener);
     Some(DiskUse { disk, user })
 }
 
-/// Refuses if anybody but the domain `own` uses one of `disks`. `what` says what is not done.
+/// Refuses if anybody but the domain `own` uses one of `disks`. `what` is the first line of the error, and names the
+/// action that is refused.
 ///
 /// # Errors
-/// Also if that is unknown.
+/// If a disk is in use, or if libvirt does not answer, so that its users are unknown.
 pub fn check_unused(
     libvirt: &Libvirt,
     disks: &[PathBuf],
@@ -84,7 +87,7 @@ pub fn unknown_users(what: &str, error: &LibvirtError) -> ErrorReport {
 }
 
 impl DiskUse {
-    /// `what` says what is not done because of this user.
+    /// The error for an action that is refused because of this user. `what` is its first line, and names that action.
     pub fn refusal(&self, what: &str) -> ErrorReport {
         let disk = self.disk.display();
         let report = match &self.user {

@@ -4,6 +4,9 @@
 //! A logical volume and a partition have a UUID, a ZFS volume has a GUID, a disk has a serial number, a file has its
 //! inode and the time of its creation; a loop device counts as the file behind it. What cannot be read is not known,
 //! which is no error.
+//!
+//! The file also detects LVM snapshots of a disk, and a running merge, which brings back old data under the same
+//! identity. [`location`] says where a disk is plugged in, which helps to tell disks without an identity apart.
 
 use std::fs::{self, Metadata};
 use std::os::fd::{AsFd, AsRawFd};
@@ -104,6 +107,7 @@ fn without_probe_order(hardware: &str) -> String {
         kinds.any(|kind| part.starts_with(kind))
     };
     let parts = hardware.split('/').filter(|part| !is_numbered(part));
+    // A SCSI address is `host:channel:target:lun`. Only its host number is dropped.
     let parts = parts.map(|part| match part.split_once(':') {
         Some((_host, address)) if address.matches(':').count() == 2 => address,
         _ => part,
@@ -212,6 +216,7 @@ impl Facts<'_> {
             return DeviceIdentity::new("partition", &uuid.unwrap_or_default());
         }
         let mut links = self.lines();
+        // In udev's database, `S:` lines are the device's symbolic links. A ZFS volume has `zvol/DATASET`.
         if let Some(dataset) = links.find_map(|line| line.strip_prefix("S:zvol/")) {
             let guid = (self.zfs_guid)(dataset).map(|guid| guid.to_string());
             return DeviceIdentity::new("zvol", &guid.unwrap_or_default());

@@ -1,8 +1,8 @@
 //! Finds the physical disks below a file or device, and how much I/O they complete for all their users.
 //!
-//! This tells a busy disk from a slow one: a volume's requests may only be waiting behind a backup of another volume,
-//! which only the kernel's counters show. Only sysfs and the mount table are read, so a hung disk cannot block it. A
-//! *unit of work* is one request, or `UNIT_LEN` bytes transferred.
+//! This distinguishes a busy disk from a slow one: a volume's requests may only be waiting behind a backup of another
+//! volume, which only the kernel's counters show. Only sysfs and the mount table are read, so a hung disk cannot block
+//! it. A *unit of work* is one request, or `UNIT_LEN` bytes transferred.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -30,9 +30,11 @@ pub enum Backing {
 impl Backing {
     /// The backing of the block device or filesystem with this device number. `pvmove` may change it.
     pub fn of(device: u64) -> Self {
+        // The fallback if the disks cannot be determined: any disk of the host may be involved.
         let all = || Self::Among(disks_below(entries(Path::new("/sys/block"))));
         let disks = disks_below([place_of(device)]);
         match disks.first() {
+            // `zd*` is a ZFS volume, and sysfs does not show which disks are below it.
             Some(disk) if disk.starts_with("zd") => return all(),
             Some(_) => return Self::Disks(disks),
             None => {}
@@ -41,7 +43,8 @@ impl Backing {
             .unwrap_or_default()
             .into_iter()
             .find(|mount| mount.device == device);
-        // Each subvolume of btrfs has a number of its own, which is not in the table.
+        // No block device has this number, so it belongs to a filesystem. If the mount table lacks it, it is taken for
+        // a btrfs subvolume, since each of those has its own unlisted number.
         match mount.as_ref().map_or("btrfs", |mount| &mount.fs_type) {
             "btrfs" => {
                 let filesystems = entries(Path::new("/sys/fs/btrfs")).into_iter();
@@ -96,7 +99,8 @@ fn disks_below(places: impl IntoIterator<Item = PathBuf>) -> Vec<String> {
     Vec::from_iter(BTreeSet::from_iter(disks))
 }
 
-/// Reads, writes and discards each have their requests, merges, sectors and time (`Documentation/block/stat.rst`).
+/// The units of work in a device's `stat` file. Reads, writes and discards begin at the fields 0, 4 and 11, each with
+/// its requests, merges, sectors and time (`Documentation/block/stat.rst`).
 fn work_in(stat: &str) -> u64 {
     let field = |index| {
         stat.split_whitespace()

@@ -16,12 +16,13 @@ use super::lvm::thin::ThinVolume;
 /// The unit in which copies of a volume are read and compared.
 pub const CHUNK_LEN: usize = 1 << 20;
 
-/// Of a buffer for direct I/O.
+/// The alignment of a buffer for direct I/O.
 const ALIGNMENT: usize = 4096;
 
+/// The `statfs` magic number of ZFS.
 const ZFS: FsType = FsType(0x2fc1_2fc1);
 
-/// Most ranges of a list, so that it fits an answer of the daemon.
+/// Most ranges that [`coalesce`] returns, so that the list fits into one reply of the daemon.
 const EXTENTS_MAX: usize = 1 << 16;
 
 /// A file or device with the raw data of a volume.
@@ -60,7 +61,8 @@ impl RawImage {
         Ok(chunk)
     }
 
-    /// Ascending ranges, outside of which everything reads as zeroes.
+    /// The ranges that may hold data, in ascending order; everything else reads as zeroes. They come from a thin
+    /// volume's mappings or a file's holes. If neither is known, the whole volume is one range.
     pub fn extents(&self) -> Vec<Range<u64>> {
         let known = match ThinVolume::of(&self.path) {
             Some(thin) => thin.data_ranges(self.size).ok().map(coalesce),
@@ -70,7 +72,8 @@ impl RawImage {
     }
 
     fn file_extents(&self) -> Option<Vec<Range<u64>>> {
-        // The lost end of a truncated file is no hole.
+        // A file that is shorter than the volume has no known extents. Its missing end must cause a read error, and not
+        // pass for a hole.
         self.file
             .metadata()
             .ok()
@@ -95,7 +98,8 @@ pub fn digest(chunk: &[u8]) -> String {
     blake3::hash(chunk).to_hex().to_string()
 }
 
-/// Joins ranges with ascending starts that touch. Beyond a bound, it also closes the shortest gaps.
+/// Merges ranges that touch or overlap; they must be sorted by their starts. If more than `EXTENTS_MAX` remain, it
+/// also merges across gaps, doubling the gap length until few enough are left.
 pub fn coalesce(ranges: impl IntoIterator<Item = Range<u64>>) -> Vec<Range<u64>> {
     let absorbs = |last: &mut Range<u64>, next: &Range<u64>, gap: u64| {
         let is_near = next.start <= last.end.saturating_add(gap);
@@ -131,13 +135,15 @@ pub fn next_data(file: &File, from: u64) -> io::Result<Option<u64>> {
     }
 }
 
-/// The next range from `from` on that a copy of the file has to read. It ends at a hole that is known.
+/// The next range at or after `from` that may hold data; `None` if there is none. It ends at the next hole, or at
+/// `u64::MAX` if holes cannot be determined.
 pub fn next_extent(file: &File, from: u64) -> io::Result<Option<Range<u64>>> {
     next_extent_on(fstatfs(file)?.filesystem_type(), file, from)
 }
 
 fn next_extent_on(filesystem: FsType, file: &File, from: u64) -> io::Result<Option<Range<u64>>> {
-    // Several releases of ZFS report holes in place of data that were just written or cloned.
+    // Several releases of ZFS report holes in place of data that were just written or cloned. So on ZFS the whole file
+    // counts as data.
     if filesystem == ZFS {
         return Ok((from < file.metadata()?.len()).then_some(from..u64::MAX));
     }

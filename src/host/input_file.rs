@@ -1,7 +1,7 @@
 //! Reads files that people name or edit, in bounded time and memory, and decodes their text.
 //!
 //! Anything may be at such a path: a disk image, a directory, a FIFO, `/dev/zero`. Each caller gives the most bytes
-//! that a right file can have, and nothing is parsed before that is checked. Text is accepted as editors save it: with
+//! that a valid file can have, and nothing is parsed before that is checked. Text is accepted as editors save it: with
 //! a byte order mark, as UTF-16, or with Latin-1 characters.
 
 use std::fs::{self, File, FileType};
@@ -22,7 +22,7 @@ pub struct ReadError {
 }
 
 impl ReadError {
-    /// The remedy, if a limit of the system is to blame and not the file.
+    /// The advice for the user if the cause is a system limit, such as too many open files, and not the file itself.
     pub(crate) fn limit_remedy(&self) -> Option<&'static str> {
         match &self.cause {
             Cause::Io(error) => crate::system_error::limit_remedy(error),

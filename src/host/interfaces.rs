@@ -1,4 +1,5 @@
-//! Finds this host's network interfaces, and their speed.
+//! Finds the network interface that has an address, the physical cards below it, and the speed that these and any `tc`
+//! rate limit allow.
 
 use std::fs;
 use std::net::IpAddr;
@@ -70,9 +71,11 @@ pub fn megabits_per_second(interface: &str) -> Option<u32> {
 fn rate_limit(qdiscs: &str) -> Option<u32> {
     let qdiscs: Vec<Value> = serde_json::from_str(qdiscs).ok()?;
     let root = qdiscs.iter().find(|qdisc| qdisc["root"] == true)?;
-    // Below any other root, a limit may be that of one class of packets.
+    // All packets pass the children of a tbf or netem root. Below any other root, a child's limit may apply to only one
+    // class of packets, so only the root counts.
     let is_chain = root["kind"] == "tbf" || root["kind"] == "netem";
     let passed = qdiscs.iter().filter(|qdisc| is_chain || *qdisc == root);
+    // These are the keys of tbf, netem and cake. Their values are in bytes a second, of which 125,000 are 1 Mbit/s.
     let rates = passed.flat_map(|qdisc| {
         ["/rate", "/rate/rate", "/bandwidth"].map(|key| qdisc["options"].pointer(key)?.as_u64())
     });

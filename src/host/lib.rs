@@ -1,4 +1,5 @@
-//! What the daemon and `twinadm` both need of their host. It knows neither of them.
+//! Access to the host that the daemon and the command-line tool `twinadm` share: configuration, keys, disks, LVM,
+//! libvirt and other programs. This crate depends on neither of the two.
 //!
 //! | module | the only place that |
 //! |---|---|
@@ -18,6 +19,9 @@
 //! | `lock` | locks what other users can open, too |
 //!
 //! `procfs` lists processes and their open files, and `sysfs` walks from a block device down to its physical disks.
+//!
+//! The `disk_*` modules find out a disk's identity, users, owner, cache, encryption and load. `qemu_disks` inspects and
+//! reconnects the NBD disks of a running QEMU. A *voter* is a node in its role in the quorum protocol.
 
 pub mod bad_sectors;
 pub mod config;

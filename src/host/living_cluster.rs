@@ -16,11 +16,13 @@ use replicator::types::{NodeId, ResourceId};
 use crate::config::Config;
 use crate::wait::Timeout;
 
-/// Another node whose daemon runs with keys of this cluster. A machine that has none of `node`'s addresses asks nobody.
+/// Returns another node whose daemon runs with keys of this cluster, if there is one. `node` is the local node. If this
+/// machine has none of its addresses, it is not that node, and nobody is asked.
 pub fn living_node(config: &Config, node: NodeId) -> Option<NodeId> {
     let mut config = config.clone();
     config.resolve_interfaces(node, |name| if_nametoindex(name).ok());
     let addresses = |id| config.node(id).into_iter().flat_map(|node| &node.addresses);
+    // Binding succeeds only for an address of this machine.
     addresses(node).find(|address| {
         let mut any_port = **address;
         any_port.set_port(0);
@@ -50,7 +52,7 @@ fn answer(address: &SocketAddr, preamble: &SecurePreamble) -> Option<PreambleSta
     Some(PreambleReply::parse(&reply).ok()?.status)
 }
 
-/// How the node `name` gets its keys in a cluster that lives.
+/// The instructions by which the node `name` gets its keys from a cluster that already runs.
 pub fn steps_to_join(name: &str) -> [String; 2] {
     [
         format!("if this machine was reinstalled, or replaces another, on a remaining host: twinadm node replace {name}"),

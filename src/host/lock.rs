@@ -1,10 +1,13 @@
-//! Locks that no other user can hold against this program.
+//! File locks that an unprivileged user cannot use to block this program.
 //!
-//! Whoever may read a file or directory may `flock` it, so any user could stop `set` with `flock /etc/twinblk`. Root's
-//! scripts and older versions take that same lock, and must still be waited for. So there are two locks:
+//! Whoever may read a file or directory may `flock` it, so any user could block `twinadm set` with
+//! `flock /etc/twinblk`. Root's scripts and older versions take that same lock, and must still be waited for. So there
+//! are two locks:
 //!
 //! - a *guard*, a file that only the directory's owner can open, keeps the programs of this version apart;
-//! - the *public* lock is taken as well, unless no process of root, of this user or of that owner has it.
+//! - the *public* lock, a plain `flock` on the file or directory itself, is taken as well. It is waited for only while
+//!   a *trusted* process holds it: one of root, of this user or of the directory's owner. If anybody else holds it, it
+//!   is skipped.
 
 use std::fs::{self, File};
 use std::io;
@@ -40,7 +43,7 @@ pub enum LockError {
 /// An exclusive lock that waits only for privileged processes. It ends with its process.
 #[derive(Debug)]
 pub struct PrivilegedLock {
-    // Released before the guard, so that the next holder of that finds it free.
+    // Declared first, and so released before the guard: the guard's next holder then finds the public lock free.
     _public: Option<Flock<File>>,
     _guard: Option<Guard>,
 }
@@ -91,7 +94,7 @@ impl PrivilegedLock {
             let is_untrusted = holder.is_none() && guard.is_some();
             match (is_untrusted, was_untrusted) {
                 (true, true) => break None,
-                // A trusted holder may have released it during the search.
+                // Try once more: a trusted holder may have released the lock during the search.
                 (true, false) => {}
                 (false, _) => wait.pause().map_err(|_| LockError::Held { holder })?,
             }

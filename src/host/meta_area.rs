@@ -1,5 +1,6 @@
-//! An open metadata area, for programs that read or change it while no engine does. Offsets count from the beginning
-//! of the area, so that no caller has to know whether the metadata are internal.
+//! An open metadata area of a replica, for programs that read or change it outside the daemon's replication engine. The
+//! area is a file or device of its own, or is *internal*: it then follows the data on the first volume's disk. Offsets
+//! count from the beginning of the area, so callers need not distinguish the two.
 
 use std::fs::File;
 use std::io::{self, Seek, SeekFrom};

@@ -1,4 +1,5 @@
-//! Replaces text files that people edit, and leaves them as their editor saved them.
+//! Replaces text files that people edit, such as the configuration, and preserves their owner, mode, encoding and line
+//! endings.
 //!
 //! Invariant: after a crash at any moment a file has its old text or its new one.
 
@@ -28,7 +29,8 @@ pub fn replace_text(path: &Path, text: &str) -> io::Result<()> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => (path.to_owned(), None),
         Err(error) => return Err(error),
     };
-    // Hidden, so that one that a crash leaves behind is not reported as an ignored file.
+    // The temporary file is hidden. If a crash leaves it behind, the configuration loader then does not report it as an
+    // ignored file.
     let mut name = OsString::from(".");
     name.push(path.file_name().unwrap_or_default());
     name.push(format!(".{}.new", std::process::id()));
@@ -40,6 +42,7 @@ pub fn replace_text(path: &Path, text: &str) -> io::Result<()> {
     .map(drop)
 }
 
+/// Creates `path` with `text`, and with the owner, mode and encoding of the `old` file, if there is one.
 fn write_like(path: &Path, text: &str, old: Option<File>) -> io::Result<File> {
     let mode = if old.is_some() { 0o600 } else { 0o666 };
     let mut options = File::options();
@@ -57,12 +60,14 @@ fn write_like(path: &Path, text: &str, old: Option<File>) -> io::Result<File> {
     Ok(file)
 }
 
-/// `text` in the encoding of a file that begins with `sample`. Latin-1 becomes UTF-8, which values have to be in.
+/// `text` in the encoding of a file that begins with `sample`. A Latin-1 file is rewritten as UTF-8, since
+/// configuration values must be UTF-8.
 fn encode_like(sample: &[u8], text: &str) -> Vec<u8> {
     let is_crlf = sample.contains(&b'\r') && sample.contains(&b'\n');
     let text = text.replace('\n', if is_crlf { "\r\n" } else { "\n" });
     let marked = format!("\u{feff}{text}");
     let utf16 = |bytes: fn(u16) -> [u8; 2]| marked.encode_utf16().flat_map(bytes).collect();
+    // UTF-16 is recognised by its byte order mark, or by the zero byte in a first character that is ASCII.
     match sample {
         [0xff, 0xfe, ..] | [1..0x80, 0, ..] => utf16(u16::to_le_bytes),
         [0xfe, 0xff, ..] | [0, 1..0x80, ..] => utf16(u16::to_be_bytes),

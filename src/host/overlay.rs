@@ -1,6 +1,8 @@
-//! Recognises snapshot files. Such a qcow2 image holds only what was written since the snapshot, and lies on the disk
-//! that the snapshot was taken of. Using that disk again goes back to the time of the snapshot, and the first write
-//! to it corrupts the file.
+//! Reads the headers of qcow2 images, to find their backing files and external data files.
+//!
+//! An external snapshot is a qcow2 *overlay*, which holds only what was written since the snapshot, and has the
+//! original disk as its backing file. Using that disk directly again goes back to the time of the snapshot, and the
+//! first write to it corrupts the overlay.
 
 use std::fs::File;
 use std::io::Read;
@@ -15,6 +17,7 @@ const DEPTH_MAX: usize = 64;
 const NAME_LEN_MAX: u32 = 1023;
 /// Bytes that hold the header and its extensions.
 const HEAD_LEN: u64 = 4096;
+/// The type of the header extension that names an external data file: "DATA" in ASCII.
 const DATA_FILE_EXTENSION: usize = 0x4441_5441;
 
 /// Whether `file` is a snapshot on top of `disk`, or of a snapshot of it.
@@ -35,7 +38,8 @@ pub(crate) fn data_file(file: &Path) -> Option<PathBuf> {
         let bytes = head.get(at..)?.first_chunk()?;
         usize::try_from(u32::from_be_bytes(*bytes)).ok()
     };
-    // Only version 3 has such files. Its extensions follow the header, each with its type and length.
+    // Only version 3 has such files. The header's length is at offset 100, and the extensions follow the header, each
+    // with its type and length. Type 0 ends the list.
     let mut at = number(100).filter(|_| head.starts_with(b"QFI\xfb\0\0\0\x03"))?;
     while number(at).filter(|kind| *kind != 0)? != DATA_FILE_EXTENSION {
         at += 8 + number(at + 4)?.next_multiple_of(8);
@@ -77,6 +81,7 @@ pub fn backing_name(file: &Path) -> Option<String> {
     let image = open_image(file)?;
     let mut header = [0; 20];
     image.read_exact_at(&mut header, 0).ok()?;
+    // The header has the offset of the backing file's name at byte 8, and its length at byte 16.
     let offset = u64::from_be_bytes(header[8..16].try_into().ok()?);
     let len = u32::from_be_bytes(header[16..].try_into().ok()?);
     if !header.starts_with(b"QFI\xfb") || offset == 0 || !(1..=NAME_LEN_MAX).contains(&len) {

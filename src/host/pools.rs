@@ -2,6 +2,9 @@
 //!
 //! A file is in the pool of its filesystem, and a thick volume in that of its volume group. A thin pool is found
 //! through any layers above it, such as LUKS or a filesystem. Other devices are in no pool.
+//!
+//! A pool's *promised* space is what its sparse files or thin volumes would still take if every block were written. The
+//! file also detects pools that would lose a replica: those in memory, and directories whose filesystem is not mounted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -81,7 +84,7 @@ fn unreadable(directory: &Path, error: &io::Error) -> PoolStatus {
     PoolStatus::unknown(directory.to_string_lossy(), PoolKind::Filesystem, error)
 }
 
-/// The files in `directory` that have a snapshot beside them.
+/// The files in `directory` that have a reflink snapshot beside them, named `FILE.snap.NAME`.
 fn with_snapshots(directory: &Path) -> io::Result<BTreeSet<PathBuf>> {
     let origins = fs::read_dir(directory)?.flatten().filter_map(|entry| {
         Some(directory.join(entry.file_name().to_str()?.split_once(".snap.")?.0))
@@ -103,7 +106,7 @@ fn mount_point(directory: &Path) -> PathBuf {
 /// Whether a reboot erases `directory`.
 pub fn is_directory_in_memory(directory: &Path) -> bool {
     mounts::holding(directory).is_some_and(|mount| {
-        // The files of btrfs do not have the number of its device.
+        // Prefer the mount's source device: files on btrfs have an anonymous device number, which leads to no disk.
         let device = Some(&*mount.source).filter(|source| source.starts_with("/dev"));
         disk_cache::is_in_memory(
             &mount.fs_type,

@@ -19,8 +19,8 @@ pub use self::invitation::Invitation;
 use twinblk_policy::guests::Fault;
 use twinblk_policy::guests::definition::{Connection, ConnectionKind, connections};
 
-/// Reads after which QEMU has begun to reconnect. The first one may find the old connection closed, or take up one that
-/// has been closed since. The second starts a new one.
+/// Reads after which QEMU has begun to reconnect. The first read may only discover that QEMU's connection is closed, be
+/// it the old one or one that was made in the background since. The second read then starts a new connection.
 pub const READS_TO_CONNECT: usize = 2;
 
 /// Time for QEMU to connect. After attempts that have failed, it waits up to 16 s before the next one.

@@ -23,7 +23,7 @@ pub enum Hazard {
     MergePostponed(Volume),
     /// This ZFS dataset ignores flushes.
     SyncDisabled(String),
-    /// Any of the others may be present. The text is the cause, for people.
+    /// The inspection failed, so any hazard may be present. The text says why, for the user.
     Unknown(String),
 }
 
@@ -53,6 +53,7 @@ impl Inspection {
     /// The hazard of the ZFS volume or filesystem below a device, file or directory.
     pub fn of_zfs(&mut self, path: &Path) -> Option<Hazard> {
         let mut zvols = disks_of(path);
+        // The kernel names ZFS volumes `zd0`, `zd16` and so on. `/dev/zvol/DATASET` links to them.
         zvols.retain(|disk| disk.starts_with("zd"));
         let (table, device) = (
             self.mounts
@@ -86,7 +87,9 @@ impl Inspection {
     }
 }
 
-/// `lvs` shows a postponed merge like a running one, during which the volume reads like its snapshot, and keeps writes.
+/// The hazards of `volume` according to `lvs`. That shows a postponed merge like a running one, so `is_merge_running`
+/// asks the device-mapper. A running merge is no hazard: the volume already reads like its snapshot, and keeps new
+/// writes.
 fn in_listing(
     listing: &Listing,
     volume: &Volume,
@@ -106,7 +109,8 @@ fn in_listing(
     hazards.collect()
 }
 
-/// Each line of `table` has a dataset, a tab and its value of `sync`, whether that is its own or inherited.
+/// The hazard of the datasets for which `is_below` holds. Each line of `table` has a dataset, a tab and its value of
+/// `sync`, whether that is its own or inherited.
 fn in_sync_properties(table: &str, is_below: impl Fn(&str) -> bool) -> Option<Hazard> {
     let rows = table.lines().filter_map(|line| line.split_once('\t'));
     let rows = Vec::from_iter(rows.filter(|(dataset, _)| is_below(dataset)));

@@ -1,4 +1,8 @@
-//! Tells a failed device from a limit of the system or a wrong path, so that nobody is told to replace a good disk.
+//! Turns errors of system calls into reports for the user. It distinguishes a failed device from a system limit or a
+//! wrong path, so that nobody is told to replace a good disk.
+//!
+//! An `ErrorReport` has an id (`Code`), says `what` failed and `why`, and lists the `next` steps. Each id has default
+//! steps, which the first call of `next()` replaces.
 
 use std::io;
 
@@ -87,7 +91,8 @@ pub fn attribute(mut report: ErrorReport) -> ErrorReport {
                 .error(report.what, report.why)
                 .next(step);
         }
-        // Steps for this particular case stay: they may say how to resume.
+        // Put the remedy first. Calling `next` drops the id's default steps, but steps that were given for this
+        // particular case stay, since they may say how to resume.
         report = report.next(step);
         report.next.retain(|other| other != step);
         report.next.insert(0, step.to_owned());

@@ -49,11 +49,11 @@ const LONE_REQUEST_LEN_MAX: usize = 4 << 20;
 /// The reserve beyond [`GUEST_BYTES_MAX`] from which lone requests are granted. The more clients there are, the smaller
 /// is each one's guaranteed part.
 const LONE_BYTES_MAX: usize = 128 << 20;
-/// Clients that connected when there were fewer may hold the whole reserve. Until their frontend cuts them off, only a
-/// lone request up to this length is sure to get its buffer.
+/// Clients that got their buffers while there were fewer clients, and so larger guarantees, may hold the whole reserve.
+/// Until their frontend cuts them off, only a lone request up to this length is sure to get its buffer.
 const LONE_REQUEST_LEN_MIN: usize = 4 << 10;
-/// Instead of one long request, a client may have a queue of short ones that take this many bytes each, at most. They
-/// are what would suffer most from going one at a time.
+/// Instead of one long request, a client may have a queue of short ones that take this many bytes each, at most. Short
+/// requests would lose the most throughput if they went one at a time.
 const SHORT_ROOM_MAX: usize = 16 << 10;
 /// Part of [`LONE_BYTES_MAX`] up to which such queues are granted; the rest is kept for single requests.
 const QUEUED_BYTES_MAX: usize = LONE_BYTES_MAX / 4 * 3;
@@ -83,9 +83,9 @@ enum MemoryRequest {
 /// What a client gets even when memory is short.
 #[derive(Clone, Copy, Debug, Default)]
 struct Guarantee {
-    /// Longest request; 0 if it has others under way.
+    /// The length of the longest lone request; 0 if the client has other requests under way.
     lone_len_max: usize,
-    /// How many more short requests.
+    /// How many more requests of up to [`SHORT_ROOM_MAX`] bytes the client gets.
     short_count: usize,
 }
 
@@ -140,7 +140,7 @@ pub(super) struct Buffers {
     awaited: usize,
     /// A client has left since [`Self::take_freed`].
     has_freed: bool,
-    /// [`Timer::Memory`] is set.
+    /// Whether the timer [`Timer::Memory`] is running, which makes this shard check again for freed memory.
     asks_again: bool,
 }
 

@@ -38,7 +38,7 @@ pub(crate) struct SharedMemory {
     taken: Vec<ShardUse>,
     /// When a client last waited for memory, as an [`Instant`]; 0: never.
     short_at: AtomicU64,
-    /// The same for a client that reads its replies, and so is not to blame for the shortage.
+    /// Like `short_at`, but only for a client that reads its replies, and so is not to blame for the shortage.
     starved_at: AtomicU64,
 }
 
@@ -105,7 +105,7 @@ impl SharedMemory {
         let others = self.taken.iter().enumerate().filter(|(nr, _)| *nr != shard);
         // Another shard counts with at least its share, which it may take without asking.
         let reserved_for = |taken| match taken {
-            // Each client has at least a buffer, so this shard has no clients.
+            // Each client holds at least one buffer. So a shard that uses nothing has no clients, and needs no share.
             0 => 0,
             _ => self.share().max(taken),
         };

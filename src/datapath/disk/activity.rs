@@ -22,9 +22,11 @@ use super::stamp::Change;
 use twinblk_host::disk_identity::path_of;
 
 const INTERVAL: Duration = Duration::from_millis(50);
-/// The kernel may begin the daemon's last operation this much later than usual. A false alarm costs a comparison.
+/// A modification up to this long after the last touch is taken for the daemon's own last write, which the kernel may
+/// have begun late. A later one counts as `Change::Touched`, which costs a full comparison with the peer.
 const OWN_WRITE_LIKELY: Duration = Duration::from_millis(300);
-/// The same where a false alarm costs a decision of the operator.
+/// A modification even later than this counts as `Change::Written`. The margin is wider, since a false alarm may then
+/// force the operator to choose a copy.
 const OWN_WRITE_POSSIBLE: Duration = Duration::from_secs(5);
 
 /// The record of when the daemon last used the disks of one replica.
@@ -45,11 +47,12 @@ impl Activity {
         })
     }
 
-    /// Only a crash leaves the record behind.
+    /// Removes the record at an orderly close, so that only a crash leaves it behind.
     pub(super) fn end(self) {
         fs::remove_file(self.path).ok();
     }
 
+    /// Touches the file, at most once in each [`INTERVAL`].
     pub(super) fn note(&mut self, now: Instant) {
         if now >= self.next_touch {
             self.next_touch = now.plus(INTERVAL);
@@ -58,7 +61,8 @@ impl Activity {
     }
 }
 
-/// The gravest change of the `disks` since the process that last had them has crashed; `None` if none has in this boot.
+/// Judges whether the `disks` were modified after the crash of the daemon that last used them. `None` if there was no
+/// such crash in this boot, or if no disk is a local image file.
 pub(super) fn change_since_crash<'d>(
     socket: &Path,
     disks: impl Iterator<Item = &'d Disk>,
@@ -68,7 +72,8 @@ pub(super) fn change_since_crash<'d>(
     Some(change_between(last_use, modified))
 }
 
-/// A server stamps its files by a clock of its own.
+/// The modification time of an image file on a local filesystem. `None` for a block device, and for NFS and FUSE, where
+/// a server sets the time by its own clock.
 fn modified_by_this_clock(disk: &Disk) -> Option<SystemTime> {
     let kind = fstatfs(disk.file()).ok()?.filesystem_type();
     let is_file = matches!(disk.number(), DiskNumber::File { .. });

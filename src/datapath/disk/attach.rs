@@ -1,4 +1,4 @@
-//! Has a resource's devices opened, and tries again while they are in use.
+//! Opens a resource's devices for an attach on a helper thread, and retries while they are in use.
 //!
 //! Opening a device may take any time, so a separate thread does it, at most one for each resource, and its result
 //! comes back as a command. The shard serves everybody else meanwhile. After a detach, or when the resource is
@@ -154,7 +154,8 @@ impl Attacher {
         } else if !self.opening.contains(&resource.resource) {
             self.open_in_thread(io, key, resource, attaching)
         } else if io.now() >= attaching.give_up_at {
-            // Only the last of several tries has not ended yet, so an earlier error is reported if there was one.
+            // The time is up, and a thread is still opening the devices. If an earlier try has failed, its error says
+            // more than "no answer".
             Err(attaching.last_error.unwrap_or(OpenError::NoAnswer { path }))
         } else {
             // An open is still running. Wake only at the deadline, since its result arrives as a command.

@@ -29,13 +29,15 @@ pub(super) type Job = Box<dyn FnOnce() -> Outcome + Send>;
 /// What a job has done or found.
 pub(super) enum Outcome {
     Closed,
+    /// The lengths of the devices; `None` if they could not be read.
     Measured(Option<Lengths>),
-    /// By number of a block device: what it frees on a trim, and whether it lacks a volatile cache.
+    /// For each block device, by its device number: whether a discard frees space, and whether it lacks a volatile
+    /// cache.
     Probed {
         unmapping: Vec<(u64, Unmapping)>,
         write_through: Vec<(u64, bool)>,
     },
-    /// The devices that the replica would have after the change.
+    /// The identities and lengths of the devices that the replica would have after a `change` of its volumes.
     Inspected {
         change: VolumeChange,
         identities: Vec<DeviceIdentity>,
@@ -67,7 +69,7 @@ impl VolumeChange {
     }
 }
 
-/// The jobs that a replica waits for, at most one of each kind.
+/// The jobs that are requested for a replica and have not begun, at most one of each kind.
 #[derive(Default)]
 pub(super) struct Wanted {
     pub(super) change: Option<VolumeChange>,
@@ -100,7 +102,7 @@ impl Jobs {
     }
 
     /// # Panics
-    /// If the job has: its replica would wait for it for ever.
+    /// If the job has panicked, since its replica would otherwise wait for it for ever.
     pub(super) fn next_ended(&self) -> Option<(Key, Outcome)> {
         let (key, outcome) = self.ended.try_recv().ok()?;
         Some((key, outcome.unwrap_or_else(|panic| resume_unwind(panic))))
@@ -109,6 +111,7 @@ impl Jobs {
 
 /// Runs `work` on a thread of its own, or here if the system starts no more threads.
 pub(super) fn off_shard<W: FnOnce() + Send + 'static>(work: W) {
+    // `work` is sent to the thread after the spawn, so that it is still here to be run if the spawn fails.
     let (sender, receiver) = sync_channel::<W>(1);
     let run = move || receiver.recv().map(|work| work());
     if let Err(error) = spawn_named("disk-job", STACK_LEN, run) {

@@ -31,8 +31,9 @@ const READ_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) struct Markers(BTreeSet<BlockIndex>);
 
 impl Markers {
-    /// Reads the disks of `row`; may block. A block that cannot be read counts as unmarked: the records of tasks still
-    /// apply, and one bad sector must not take a replica away.
+    /// Reads the disks of `row`; may block. A block that cannot be read counts as unmarked, since one bad sector must
+    /// not make a replica unusable. The daemon's own record of an unfinished restore, on the root disk, still protects
+    /// the volume then.
     pub(super) fn read(row: &VolumeRow, disks: &[Disk]) -> Self {
         let starts = row.disk_places().map(|place| row.start(place));
         let disks = Vec::from_iter(starts.zip(disks.iter().cloned()));
@@ -50,7 +51,8 @@ impl Markers {
         Self(std::iter::from_fn(|| found.recv_timeout(READ_TIMEOUT).ok()).collect())
     }
 
-    /// Follows an operation that begins on the disks. If it fails, the replica serves no longer.
+    /// Updates the set for a write that is about to be submitted, if it covers the first block of a volume. Its result
+    /// is not awaited: if the write fails, the replica is normally taken out of use.
     pub(super) fn note(&mut self, row: &VolumeRow, command: &DiskCommand) {
         let (range, data) = match command {
             DiskCommand::Write { range, payload } => (range, &payload[..]),
@@ -72,7 +74,7 @@ impl Markers {
         }
     }
 
-    /// The place and the number of each marked volume.
+    /// The position in the row and the number of each volume that has the marker.
     pub(super) fn volumes<'a>(
         &'a self,
         row: &'a VolumeRow,

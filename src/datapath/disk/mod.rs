@@ -7,6 +7,9 @@
 //! The volumes of a resource form one address space, the *row*, in which each has a *place*. Devices stay open and
 //! locked until their last operation has completed, so that a late write cannot land on data that a later attach has
 //! written (R14).
+//!
+//! This file also keeps the engines informed of what their devices can do, which may change at run time: whether they
+//! have a volatile cache, support FUA, and free space on a discard. A *durable* write is one with `RWF_DSYNC`.
 
 mod activity;
 mod attach;
@@ -53,7 +56,8 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(60);
 /// The shorter interval for devices without a volatile cache. If one appears unnoticed, a durable write may consume the
 /// error that a flush should have reported.
 const PROBE_INTERVAL_WRITE_THROUGH: Duration = Duration::from_secs(5);
-/// How soon they are checked after a uevent. Until then, their durable writes get flushes.
+/// How soon devices are probed after a uevent, which may mean that their cache mode has changed. Until then, their
+/// durable writes get flushes.
 const PROBE_INTERVAL_STALE: Duration = Duration::from_secs(1);
 
 /// The devices of all resources of a shard.
@@ -277,7 +281,8 @@ impl Disks {
         change.end(true);
     }
 
-    /// Has the engine told how long its devices are now. `meta_len`: first make a metadata file at least this long.
+    /// Requests a job that measures the devices, and reports their lengths to the engine. `meta_len`: first make a
+    /// metadata file at least this long.
     pub(super) fn measure(
         &mut self,
         io: &Reactor,
@@ -345,8 +350,8 @@ impl Disks {
         self.replicas.get(key)?.meta_disk()
     }
 
-    /// The first volume of an attached replica that a rollback or a restore has left half written. `size`: that of the
-    /// resource, behind which volumes wait to join.
+    /// The first volume of an attached replica that a rollback or a restore has left half written. `size` is the agreed
+    /// size of the resource. Volumes beyond it are still being added, and are ignored.
     pub(super) fn half_written(
         &self,
         key: Key,
@@ -393,7 +398,8 @@ impl Disks {
         }
         match replica.and_then(Replica::disk_in_use) {
             Some(queue) => {
-                // A search does not wait for the survey of a thin volume, which takes seconds. Later ones gain by it.
+                // For a thin volume, start a *survey*, which asks its pool for the unallocated ranges. That takes
+                // seconds, so this search for holes does not wait for it; later searches use its result.
                 if let DiskCommand::FindHoles { range, since } = command
                     && let Some(resource) = resources.get(key)
                 {
@@ -508,8 +514,9 @@ impl Disks {
         self.replicas.get_mut(key)?.take_failed_place(*op)
     }
 
-    /// Follows an event of a resource's engine, and returns it unless it is reported later. `blamed`:
-    /// [`Self::take_failed_place`] for the input that caused it.
+    /// Lets the resource's devices react to an event of its engine, such as a detach. Returns the event for the caller
+    /// to report, or `None` for a refused attach, which is reported once the devices are closed. `blamed` is the result
+    /// of [`Self::take_failed_place`] for the input that caused the event.
     pub(super) fn on_event(
         &mut self,
         io: &Reactor,

@@ -44,8 +44,8 @@ pub(crate) fn open_devices(disks: &[PathBuf], meta: &MetaPlace) -> Result<Device
 }
 
 /// Refuses disks that a guest writes to directly, because its definition still names the disk and it was started with
-/// its host, for example; or that this host may have mounted through a loop device. Such writes would be marked
-/// nowhere. The lock keeps out everything else.
+/// its host, for example; or that this host may have mounted through a loop device. Such writes would be missing from
+/// the dirty bitmap. The lock keeps out everything else.
 fn check_no_writer<'d>(
     paths: &[PathBuf],
     disks: impl Iterator<Item = &'d Disk>,
@@ -126,11 +126,13 @@ impl Opening {
             evidence = self
                 .expected
                 .examine((disks, meta), &devices, &identified, change)?;
-            // From here on this attach changes the disks itself, and it may end before its first record.
+            // The stamp is obsolete from here on. This attach itself changes the disks, and if it ended before its
+            // first superblock write, the next attach would blame those changes on another program.
             self.expected.stamp.remove().ok();
             devices.0.iter_mut().for_each(Disk::probe_unmapping);
             make_room(&mut devices.1, own, self.options.for_area_with(own.options));
-            // A mistyped path may lead to a file that other users need.
+            // Restrict only disks whose identity the metadata record: a mistyped path may lead to a file that other
+            // users need.
             let disks = devices.0.iter().zip(&identified.devices);
             let known = disks.filter(|(_, identity)| own.devices.contains(identity));
             known.for_each(|(disk, _)| keep_private(disk));
@@ -168,7 +170,8 @@ fn keep_private(disk: &Disk) {
     }
 }
 
-/// Makes a metadata file long enough for other options. If that fails, the engine reports that it has no room.
+/// Extends a metadata file if the configured `options`, such as block checksums, need more room than the recorded ones.
+/// If that fails, the engine reports that it has no room.
 fn make_room(meta: &mut Disk, own: &Superblock, options: MetaOptions) {
     let layout = Layout::for_volume(own.size, options).filter(|_| options != own.options);
     if let Some(Err(error)) = layout.map(|it| meta.grow_to(it.total())) {
@@ -181,8 +184,9 @@ pub(super) fn first_of(disks: &[PathBuf]) -> PathBuf {
     disks.first().cloned().unwrap_or_default()
 }
 
-/// Usable length of the row of volumes on these devices. Each must hold all segments of its volume but the last one of
-/// the row, which counts with the length that its device has.
+/// Usable length of the row of volumes on these devices. A volume consists of one or more *segments*, ranges of the
+/// row. Only the row's last segment has no fixed size, and extends to the end of its device. A device that is too short
+/// for its volume's other segments is an error.
 pub(super) fn row_len(
     row: &VolumeRow,
     paths: &[PathBuf],

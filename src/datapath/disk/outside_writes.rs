@@ -21,7 +21,7 @@ use replicator::types::{ReplicaId, ReplicaMark};
 use twinblk_host::disk_identity;
 use twinblk_os::state_file;
 
-/// What the engine has last said about the metadata of its replica.
+/// The replica's id and superblock sequence number, as the engine last reported them.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct LastRecord {
     replica: Option<ReplicaId>,
@@ -72,7 +72,8 @@ impl LastRecord {
 }
 
 /// Place of the first disk that others wrote to since the replica with the superblock `own` ended; `None` if no such
-/// writes are known. A new replica has checks of its own, and everything is copied to a failed one.
+/// writes are known. The counts apply only to a replica that was closed in order. A new replica is checked for zeroes
+/// instead, and a failed one by [`may_be_written`].
 pub(super) fn first_written_place(
     socket: &Path,
     own: &Superblock,

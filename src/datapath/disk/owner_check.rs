@@ -1,8 +1,9 @@
 //! Refuses a disk that belongs to something else, before it is offered to the engine, which would have the peer's
 //! data copied over it (docs/dev/design.md#disk-ownership).
 //!
-//! Only disks that the replica's own metadata do not know are checked. So a disk that hangs or is damaged elsewhere
-//! does not hold up resources whose disks are the same as before.
+//! A disk is looked up in the metadata of other resources only if its identity is not the one that this replica has
+//! recorded. So a disk that hangs or is damaged elsewhere does not hold up resources whose disks are the same as
+//! before.
 //!
 //! This file also records in the superblock (`own`) when the disks were written to while the replica was closed, so
 //! that it counts as outdated or is compared in full. It all runs on the thread that opens the devices.
@@ -59,7 +60,8 @@ pub(super) struct Expected {
     pub(super) neighbours: Vec<Neighbour>,
     /// What this node remembers about the replica on its root disk, apart from the replica's own metadata.
     pub(super) known: KnownReplicas,
-    /// The newest committed view counts on no other replica.
+    /// The newest committed view lists no other replica as in sync. `known.only_copy` says the same of the newest view
+    /// that this node has accepted, which may not be committed.
     pub(super) alone: bool,
     /// The newest view names the peer as Primary.
     pub(super) was_secondary: bool,
@@ -159,7 +161,7 @@ impl Expected {
         Ok(Some(evidence))
     }
 
-    /// Whether this replica is the only up-to-date one, by this node's own record or by the newest view.
+    /// Whether this replica may be the only up-to-date one, by the newest accepted view or by the newest committed one.
     fn is_only_copy(&self) -> bool {
         self.known.only_copy || self.alone
     }
@@ -173,8 +175,8 @@ impl Expected {
         }
     }
 
-    /// What has happened to the disks since the replica with the superblock `own` was last used; `None` if nothing
-    /// could tell. `socket`: the resource's NBD socket.
+    /// How the disks have changed since the replica with the superblock `own` was last used; `None` if nothing could
+    /// tell. `socket`: the resource's NBD socket.
     pub(super) fn change(&self, own: &Superblock, disks: &[Disk], socket: &Path) -> Option<Change> {
         let joined = self
             .row
@@ -229,8 +231,9 @@ impl Expected {
         Ok(change)
     }
 
-    /// Protects an image that was copied to a new replica after `create-md`, as that would have done. The peer may
-    /// become the first Primary while this node cannot be asked.
+    /// Protects an image that was copied to a new replica after `create-md`, as `create-md` does with data that it
+    /// finds. Otherwise the peer could become the first Primary while this node is unreachable, and a resync would
+    /// later overwrite the image.
     pub(super) fn protect_if_prefilled(
         &self,
         own: &Superblock,
@@ -248,8 +251,9 @@ impl Expected {
         record_outside_writes(place, meta, false)
     }
 
-    /// Records that a guest or a loop device has a disk of this replica, if that is why the configured `disks` cannot
-    /// be opened. Otherwise the replica would count as whole afterwards, and nothing would say what was written.
+    /// If the configured `disks` cannot be opened because a guest or a loop device writes to one of them, records that
+    /// in the superblock. Otherwise the replica would count as up to date afterwards, although those writes are not in
+    /// its dirty bitmap.
     pub(super) fn note_writer(&self, why: &OpenError, disks: &[PathBuf], meta: &MetaPlace) {
         let OpenError::WrittenTo { path, by } = why else {
             return;
@@ -286,8 +290,9 @@ impl Expected {
         record_outside_writes(place, meta, self.known.only_copy && self.alone)
     }
 
-    /// Whether a guest has a disk that holds data of this replica. `found`: the configured path that a guest has. It
-    /// may lead to another disk, because a restart exchanged two names, or to that of a volume that waits to join.
+    /// Whether a guest has a disk open that holds data of this replica. `found` is the configured path that the guest
+    /// has open. That path may lead to another disk, because a restart exchanged two names, or to that of a volume that
+    /// waits to join.
     fn is_written_to(&self, own: &Superblock, disks: &[PathBuf], found: &Path) -> bool {
         // The superblock's resource id depends on the row, which may have gained volumes since it was written.
         let mut rows = own.row.iter().cloned().chain(self.row.beginnings());
@@ -331,9 +336,9 @@ impl Expected {
         }
     }
 
-    /// Whether the engine would accept another disk at `place` and have everything copied to it. It refuses that by
-    /// itself for a new replica and for the only up-to-date copy, with more to say about them; a volume that waits
-    /// to join gets no data yet.
+    /// Whether the engine would accept another disk at `place` and have everything copied to it. For a new replica and
+    /// for the only up-to-date copy, the engine refuses such a disk itself, with a more specific error. A volume that
+    /// is still being added gets no data yet.
     fn would_be_overwritten(&self, own: &Superblock, place: usize) -> bool {
         place < self.joined(own)
             && own.state != ReplicaState::Blank
@@ -410,7 +415,8 @@ pub(super) fn is_filled(own: &Superblock, disks: &[Disk]) -> bool {
     is_proven && !disks.iter().all(is_zero)
 }
 
-/// Refuses a disk with data, unless these have no signature and are a copy of the replica's.
+/// Refuses a disk that a resync would overwrite although it holds data. Data without a known signature are accepted if
+/// some samples match (`Related`), since the disk is then a copy of the replica's.
 fn check_empty(
     path: &Path,
     (opened, len): (&Path, ByteLen),
@@ -443,8 +449,8 @@ fn opened_place(meta: &Disk) -> MetaPlace {
     }
 }
 
-/// Records writes that bypassed twinblk. `is_only_copy`: both this node's own record and the newest view count on no
-/// other replica.
+/// Records writes that bypassed twinblk. `is_only_copy`: both the newest accepted and the newest committed view list no
+/// other replica as in sync.
 fn record_outside_writes(
     place: &MetaPlace,
     meta: &Disk,

@@ -1,4 +1,9 @@
-//! `[resource.NAME.service]`: the mounts, addresses and systemd units that follow a resource, in place of a guest.
+//! Reads and checks `[resource.NAME.service]`: the mounts, floating addresses and systemd units that run on the host
+//! that serves a resource, in place of a guest.
+//!
+//! The `read_*` functions take the keys from a TOML table (a `Section`), and the `parse_*` functions validate single
+//! values. [`check`] then compares all services with each other. Mistakes are collected in `Findings`, and reading
+//! continues.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -53,7 +58,8 @@ pub struct Address {
     pub prefix_len: u8,
     /// The network interface that carries it.
     pub interface: String,
-    /// With it, the address is on a macvlan device above `interface`.
+    /// A fixed MAC address that moves with the IP address. If it is set, the address is on a macvlan device above
+    /// `interface`.
     pub mac: Option<Mac>,
 }
 
@@ -67,7 +73,8 @@ impl fmt::Display for Mac {
     }
 }
 
-/// Reads the service of `resource`. It has the life cycle of a guest, whose domain is the name of the resource.
+/// Reads the service of `resource`. A service is started, stopped and failed over like a guest, so it is returned as a
+/// `GuestConfig`, with the resource's name in place of a libvirt domain name.
 pub(super) fn read_service(
     resource: &str,
     mut section: Section<'_>,
@@ -83,6 +90,7 @@ pub(super) fn read_service(
             bad_value(found, "units", unit.value, unit.span, hint);
         }
     }
+    // A service must have at least one mount, address or unit.
     if section.key_span("mount").is_none() && section.key_span("address").is_none() {
         section.require("units", "units = [\"NAME.service\"]", found);
     }
@@ -215,14 +223,16 @@ pub(super) fn parse_mac(text: &str) -> Result<Mac, String> {
     }
 }
 
-/// Refuses services that could not run together on one host, and what contradicts the rest of the configuration.
+/// Reports services that could not run together on one host, because they share a unit, mount point or address. Also
+/// reports a mount of a missing volume, and keys that would allow a second writer beside the mounted filesystem.
 pub(super) fn check(
     resources: &[Located<ResourceConfig>],
     nodes: &[NodeConfig],
     pinged: &[Located<IpAddr>],
     found: &mut Findings,
 ) {
-    // Maps each exclusive item to its user. The addresses of the nodes and of `ping` are taken from the start.
+    // Maps each exclusive item to its user. The nodes' own addresses, and those that `[quorum] ping` uses to test the
+    // network, count as used from the beginning.
     let mut owners = BTreeMap::new();
     for node in nodes {
         let ips = node

@@ -1,5 +1,5 @@
-//! First pass: files into drafts. Checks keys, types, units and words; knows nothing of how the
-//! parts must fit together. The keys and their defaults are in [`keys`].
+//! The first pass over the configuration: reads the TOML files into drafts. It checks each key by itself (its name,
+//! type, unit and allowed words), but not how the keys fit together. The keys and their defaults are in [`keys`].
 //!
 //! A *draft* holds the values of a table together with their places (*spans*) in the files, so that the second pass
 //! (`rules`) can point at them. Mistakes are collected in `Findings`, and reading continues.
@@ -29,11 +29,12 @@ use super::source::{FileKind, Located, Span};
 use super::subject::{CertificateSubject, NbdAllow};
 use super::types::{NodeRole, TimingProfile, WatchdogMode};
 
-/// Least `timeout`: with a shorter one, a peer that is busy for a moment would be given up. Without any, a peer that
-/// hangs would hold the guests for ever.
+/// Least `timeout`: with a shorter one, a peer that is busy for a moment would be given up. Without a timeout, a peer
+/// that hangs would hold the guests for ever.
 const NET_TIMEOUT_MIN: Duration = Duration::from_millis(100);
 
-/// Everything the files say. The parts that depend on the nodes are still text, with their places.
+/// The content of all files. Values that can differ by node (`PerNode`) are still unresolved text with spans, since the
+/// nodes are not checked yet.
 #[derive(Default)]
 pub(super) struct Draft<'a> {
     /// `None` without a valid `[cluster]`.
@@ -319,7 +320,7 @@ fn read_pinged(section: &mut Section<'_>, found: &mut Findings) -> Vec<Located<I
     pinged
 }
 
-/// `fe80::…` needs an interface beside it; `::ffff:…` is an IPv4 address in disguise.
+/// Whether an address is link-local (`fe80::…`), and so needs an interface, or is an IPv4-mapped one (`::ffff:…`).
 fn is_link_local_or_mapped(address: IpAddr) -> bool {
     match address {
         IpAddr::V4(_) => false,
@@ -407,7 +408,9 @@ fn read_workload(
     guest.or(service)
 }
 
-/// Reads `nbd-allow` and `nbd-allow-read`. If only one of them is written, the other one names nobody.
+/// Reads `nbd-allow` and `nbd-allow-read`. These list the certificate subjects of NBD clients that may write, or only
+/// read. `None` if neither is written, which puts no limit on subjects. If only one is written, the other list is
+/// empty.
 fn read_nbd_allow(section: &mut Section<'_>, found: &mut Findings) -> Option<NbdAllow> {
     let write = read_subjects(&keys::resource::NBD_ALLOW, &[], section, found);
     let writers = write.as_deref().unwrap_or_default();
@@ -454,7 +457,8 @@ pub(super) fn parse_disk_timeout(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// Keys of a volume that are about the whole replica: only those of volume 0 have an effect.
+/// Keys of a volume that apply to all volumes of its resource, since these share one metadata area: only those of
+/// volume 0 have an effect.
 pub(super) const REPLICA_WIDE_KEYS: [&str; 5] = [
     "disk-timeout",
     "al-extents",
@@ -470,6 +474,7 @@ fn read_volume<'a>(mut section: Section<'a>, found: &mut Findings) -> Option<Dra
     let options = read_meta_options(&mut section, found);
     let disk = keys::volume::DISK.by_node("path", &mut section, found);
     let meta = keys::volume::META.by_node("path", &mut section, found);
+    // Only volume 0 needs `meta`: its metadata area serves all volumes of the resource.
     if id.as_ref().is_none_or(|id| id.value == 0) {
         section.require("meta", "meta = \"/dev/VG/LV.md\"", found);
     }

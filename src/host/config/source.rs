@@ -88,7 +88,8 @@ impl SourceSpan {
         }
     }
 
-    /// The place with at most `chars_max` characters of its line, those around it. Its column counts within them.
+    /// Shortens the quoted line to at most `chars_max` characters around the marked position, with an ellipsis at each
+    /// cut end. The column of the result is relative to the shortened text.
     pub fn part(&self, chars_max: usize) -> Self {
         let beyond = self.text.chars().count().saturating_sub(chars_max);
         if beyond == 0 && self.column <= chars_max + 1 {
@@ -96,6 +97,7 @@ impl SourceSpan {
         }
         // Blanks at the end of a line are not quoted, but a mistake may be there.
         let start = (self.column - 1).min(beyond + chars_max);
+        // `cut` characters are dropped at the front, so that about a third of the excerpt precedes the mistake.
         let cut = start.saturating_sub(chars_max / 3).min(beyond);
         let part: String = self.text.chars().skip(cut).take(chars_max).collect();
         let before = if cut > 0 { "…" } else { "" };

@@ -1,4 +1,5 @@
-//! Subjects of certificates as `nbd-allow` and `nbd-allow-read` name them.
+//! Parses, prints and compares the subjects of X.509 certificates, such as `CN=kvm-a,O=Example`. The keys `nbd-allow`
+//! and `nbd-allow-read` list such subjects to say which TLS clients may open a resource over NBD.
 
 use std::fmt::{self, Write as _};
 
@@ -93,7 +94,7 @@ impl fmt::Display for CertificateSubject {
     }
 }
 
-/// The parts between bare commas, without their backslashes.
+/// Splits `text` at unescaped commas, and removes the escaping backslashes.
 fn split(text: &str) -> Result<Vec<String>, String> {
     let mut parts = vec![String::new()];
     let mut chars = text.chars();

@@ -38,7 +38,8 @@ pub struct NodeConfig {
     pub addresses: Vec<SocketAddr>,
     /// The addresses as the files have them, which is the same on all hosts.
     pub written_addresses: Vec<NodeAddress>,
-    /// Its own entry of `[metrics] listen`, if that names it: see [`Config::metrics_of`].
+    /// This node's address in `[metrics] listen`, if that key is given by node and names this one. See
+    /// [`Config::metrics_of`].
     pub metrics: Option<MetricsConfig>,
     /// URI of its libvirt.
     pub libvirt: String,
@@ -159,8 +160,8 @@ pub struct NbdConfig {
 pub struct MetricsConfig {
     /// Address of the metrics page; `None`: there is none.
     pub listen: Option<SocketAddr>,
-    /// Whether the address is written in the file. If it is in use, that is an error then, and otherwise only a
-    /// warning.
+    /// Whether the address is written in the file. If so, it is an error when the address is in use. If the default
+    /// address is in use, that is only a warning.
     pub explicit: bool,
 }
 
@@ -176,7 +177,7 @@ pub enum LogTarget {
     Stderr,
 }
 
-/// How a complete replica is kept before a resync writes to it.
+/// Whether a consistent replica is preserved before a resync overwrites parts of it, in case the source is lost midway.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ResyncSnapshot {
     /// It is not kept.
@@ -212,7 +213,8 @@ pub struct ReplicaPaths {
 }
 
 impl GuestConfig {
-    /// What messages call it.
+    /// The word for this workload in messages. A `GuestConfig` describes a virtual machine, or a service of systemd
+    /// units and mounts.
     pub fn noun(&self) -> &'static str {
         match self.service {
             Some(_) => "service",
@@ -235,7 +237,7 @@ pub struct QemuConfig {
     pub monitor: PathBuf,
 }
 
-/// One step of `on-demote`.
+/// One step of `on-demote`, which says how a guest is stopped when its host stops being Primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DemoteStep {
     /// Ask the guest to shut down, and wait this long.
@@ -247,7 +249,7 @@ pub enum DemoteStep {
 }
 
 impl Config {
-    /// Takes those keys of the cluster from `new` that take effect without a restart.
+    /// Copies from `new` the cluster-wide keys that a running daemon can apply without a restart.
     pub fn take_live_cluster_keys(&mut self, new: &Self) {
         self.take_live_keys(new);
         self.quorum.take_live_keys(&new.quorum);

@@ -1,4 +1,5 @@
-//! Finds the files of `resources.d` that can be used although others are wrong. Pure.
+//! Selects the configuration files in `resources.d` that can be used although others have errors, so that one mistake
+//! does not stop all resources. Does no I/O.
 //!
 //! A file is used or refused as a whole. Of two files that conflict, the one that was in use before wins.
 
@@ -11,7 +12,7 @@ use super::source::SourceFile;
 use super::units::name_fault;
 use super::{Checked, parse};
 
-/// Most names that are taken from the text of a refused file.
+/// Most resource names that [`names_in`] extracts from one file.
 const NAMES_MAX: usize = 4096;
 
 /// A configuration without the files of `resources.d` that are wrong.
@@ -34,9 +35,10 @@ pub struct RefusedFile {
     pub path: String,
     /// Its errors; at least one.
     pub errors: Vec<Diagnostic>,
-    /// The resources that it seems to be about, by its present and earlier text and by its name.
+    /// The resources that the file probably defines, guessed from the table headers in its present and earlier text,
+    /// and from its file name.
     pub resources: Vec<String>,
-    /// Whether its earlier text is used in its place.
+    /// Whether the last valid version of the file is used in its place, because its resources may still be running.
     pub is_replaced: bool,
 }
 

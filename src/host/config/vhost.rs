@@ -11,14 +11,16 @@ use replicator::types::{VolumeId, VolumeRow};
 use super::ResourceConfig;
 
 impl ResourceConfig {
-    /// Path of the vhost-user socket of its first volume; `None` without `vhost-user`.
+    /// The path of the vhost-user socket of the resource's first volume. `None` unless the resource has
+    /// `vhost-user = true`.
     pub fn vhost_socket(&self, run_dir: &Path) -> Option<PathBuf> {
         self.vhost_user.then(|| vhost_path(self, run_dir))
     }
 }
 
-/// Path of the vhost-user socket that the daemon opens for a volume, with or without `vhost-user`. `None` if the path
-/// is too long for a socket, or could be that of another resource's volume.
+/// The path of the vhost-user socket that the daemon opens for a volume, whether or not the resource has
+/// `vhost-user = true`. `None` if the path is too long for a Unix socket, or if the resource's name ends in `.N`: the
+/// socket of a resource `web.1` would collide with that of volume 1 of `web`.
 pub fn served_vhost_socket(
     resource: &ResourceConfig,
     run_dir: &Path,
@@ -36,7 +38,8 @@ pub fn vhost_path(resource: &ResourceConfig, run_dir: &Path) -> PathBuf {
         .join(format!("{}.sock", resource.name))
 }
 
-/// Path of the socket of a volume in `row`, given that of the first one.
+/// The path of the socket of `volume`, given the path for the `first` volume. `row` is the list of the resource's
+/// volumes.
 pub fn vhost_socket_of(first: &Path, row: &VolumeRow, volume: VolumeId) -> PathBuf {
     match volume == row.first() {
         true => first.to_owned(),
@@ -44,7 +47,8 @@ pub fn vhost_socket_of(first: &Path, row: &VolumeRow, volume: VolumeId) -> PathB
     }
 }
 
-/// Splits a name that ends like that of a further volume's socket. No resource with `vhost-user` has such a name.
+/// Splits a name of the form `NAME.N`, where `N` is a number; `None` for any other name. The configuration check
+/// refuses `vhost-user = true` for a resource with such a name.
 pub(super) fn split_number(name: &str) -> Option<(&str, &str)> {
     let is_number = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     name.rsplit_once('.').filter(|(_, end)| is_number(end))

@@ -1,4 +1,4 @@
-//! Checks the volumes of a resource, which make one replica together.
+//! Checks the volumes of a resource. They are replicated together as one address space, and share one metadata area.
 //!
 //! This is part of the second pass over the configuration. A *draft* is a volume's table as it was read, and `Findings`
 //! collects the errors. `found.given(keys, ..)` withholds an error if one of `keys` is itself invalid.
@@ -55,7 +55,7 @@ pub(super) fn resolve(
     volumes.sort_by_key(|volume| volume.id);
     check_numbers(resource, &volumes, found);
     check_sizes(resource, &volumes, found);
-    // All volumes share one metadata area, so that what may differ between the nodes is recorded in one order.
+    // All volumes share one metadata area, so that a single bitmap and activity log cover them all.
     let meta = volumes.iter().find_map(|volume| volume.meta.clone())?;
     for node in [NodeId::A, NodeId::B] {
         if !is_internal(&meta[node.index()]) {
@@ -65,6 +65,7 @@ pub(super) fn resolve(
     if let Some(internal) = meta.iter().find(|path| is_internal(path)) {
         check_internal(resource, &volumes[0], snapshot, internal.span, found);
     }
+    // Internal metadata lie on the first volume's disk behind its data, and so have no path of their own.
     let meta = meta.map(|path| (!is_internal(&path)).then_some(path.value));
     let volumes = volumes.into_iter().map(|volume| VolumeConfig {
         id: volume.id,
@@ -176,7 +177,8 @@ fn is_internal(meta: &Located<PathBuf>) -> bool {
     meta.value == Path::new(INTERNAL)
 }
 
-/// Checks what internal metadata need of their resource; `at`: where they are asked for.
+/// Checks a resource with `meta = "internal"`, whose metadata follow the data on the first volume's disk. That volume
+/// needs a `size`, and must not be snapshotted before a resync. `at` is the position of the `meta` value.
 fn check_internal(
     resource: &str,
     first: &CheckedVolume,

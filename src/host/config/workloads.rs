@@ -13,7 +13,8 @@ use super::keys::ResourceConfig;
 use super::reader::shown;
 use super::source::Located;
 
-/// Something that runs where its resource is served.
+/// The placement rules of one guest or service: the workloads that it starts `after`, those that it must run
+/// `apart_from`, the host that it would `prefer`, and its resource's `priority`.
 #[derive(Clone, Copy, Debug)]
 struct Workload<'a> {
     after: &'a [String],
@@ -22,7 +23,9 @@ struct Workload<'a> {
     priority: u32,
 }
 
-/// A place in the start order: the highest `priority` of a workload and its predecessors, and how many those are.
+/// A sort key for the start order. The first number is the highest `priority` value among a workload and its
+/// predecessors, and the second is the number of those predecessors. So a workload always sorts after each workload
+/// that it waits for.
 pub type Rank = (u32, usize);
 
 /// All workloads, by name.
@@ -71,7 +74,7 @@ impl<'a> Workloads<'a> {
         Some(sides)
     }
 
-    /// All that start before `name`, directly or not.
+    /// All workloads that `name` starts after, directly or transitively.
     pub fn predecessors(&self, name: &'a str) -> Vec<&'a str> {
         let (mut found, mut seen, mut to_visit) = (Vec::new(), BTreeSet::new(), vec![name]);
         while let Some(one) = to_visit.pop() {

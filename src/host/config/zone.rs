@@ -1,4 +1,5 @@
-//! The time zones of schedules, such as the last word of `01:00 Europe/Berlin`.
+//! Parses and prints the time zones of schedules, such as the last word of `01:00 Europe/Berlin`. Also finds this
+//! host's own zone, and formats times in it.
 //!
 //! Whether a name is valid depends only on the database that is built into the program. So a file that one node accepts
 //! also starts the others, even an arbitrator without `tzdata`. The rules come from the host's database if it has the
@@ -12,7 +13,8 @@ use replicator::types::{Zone, ZoneRules};
 
 use super::units::did_you_mean;
 
-/// The zones that were ever named. They live for ever, so that a schedule can be copied; there are about 600.
+/// All zones that were parsed so far. They are leaked, so that schedules can hold `'static` references to them. The
+/// leak is bounded, since only about 600 zones exist.
 static NAMED: Mutex<Vec<&'static NamedZone>> = Mutex::new(Vec::new());
 
 struct NamedZone {
@@ -27,7 +29,7 @@ impl NamedZone {
     }
 }
 
-/// Beyond the year 9999, each zone is UTC.
+/// A time beyond the year 9999, which `jiff` cannot represent, is converted as if the zone were UTC.
 impl ZoneRules for NamedZone {
     fn name(&self) -> &str {
         &self.name
@@ -68,6 +70,7 @@ pub fn parse_zone(text: &str) -> Result<Zone, String> {
     Ok(Zone::new(new))
 }
 
+/// The error message for an unknown zone. It suggests the zone of that city, or one with a similar name.
 fn unknown(text: &str) -> String {
     let database = TimeZoneDatabase::bundled();
     let names = Vec::from_iter(database.available().map(|name| name.to_string()));
@@ -76,7 +79,7 @@ fn unknown(text: &str) -> String {
             .is_some_and(|(_, city)| city.eq_ignore_ascii_case(text))
     };
     let close = names.iter().find(is_its_city).map(String::as_str);
-    // Abbreviations resemble each other, but mean other parts of the world.
+    // Suggest only names like `Area/City`. Abbreviations such as `CET` and `EET` look alike, but mean other regions.
     let places = (names.iter().map(String::as_str)).filter(|name| name.contains('/'));
     match close.or_else(|| did_you_mean(text, places)) {
         Some(close) => format!("{text:?} is no time zone; did you mean \"{close}\"?"),
@@ -97,7 +100,8 @@ pub(super) fn split_zone(text: &str) -> Result<(&str, Zone), String> {
     }
 }
 
-/// The reverse of [`split_zone`]. UTC is left out, as by the versions that know no other zone.
+/// The reverse of [`split_zone`]. UTC is left out, so that the text equals that of older versions, which know no other
+/// zone.
 pub(super) fn with_zone(text: String, zone: Zone) -> String {
     match zone == Zone::UTC {
         true => text,

@@ -1,4 +1,6 @@
-//! Recognises what is on a disk by reading some places of it, as `blkid -p` does.
+//! Recognises what is on a disk from signatures and samples, as `blkid -p` does, so that data are not overwritten by
+//! mistake. Also tests whether a disk is blank, and computes a checksum of samples by which two disks can be compared
+//! quickly.
 
 use std::fs::File;
 use std::io::{self, Seek, SeekFrom};
@@ -96,7 +98,7 @@ pub fn is_blank(disk: &Path, end: ByteLen) -> io::Result<bool> {
     Ok(true)
 }
 
-/// The disk, its length up to `end`, and a buffer for one of its ends.
+/// Opens the disk. Returns the file, its length (at most `end`), and a buffer of up to [`END_LEN`] bytes.
 fn open(disk: &Path, end: ByteLen) -> io::Result<(File, u64, Vec<u8>)> {
     let file = File::open(disk)?;
     let len = Seek::seek(&mut &file, SeekFrom::End(0))?.min(end.0);
@@ -144,11 +146,11 @@ pub fn sample_checksum(disk: &Path, end: ByteLen) -> io::Result<u32> {
     Ok(likeness)
 }
 
-/// Whether a disk that was all zeroes before `end` still is; `None`: a short look cannot tell, or it cannot be read. May block,
-/// like any read.
+/// Whether a disk that was all zeroes up to `end` still is. `None` if it cannot be read, or if `READS_MAX` reads do
+/// not cover a file's data. May block, like any read.
 ///
-/// Of a device only some places are read. Of a file, everything is read that the filesystem calls data. That alone
-/// does not prove a write: space that `fallocate` has reserved becomes data, too, when somebody reads it.
+/// A block device is only sampled. In a file, every range that `SEEK_DATA` reports is read. The existence of such a
+/// range does not prove a write: space that `fallocate` has reserved becomes data, too, when somebody reads it.
 pub fn is_still_zero(disk: &Path, end: ByteLen) -> Option<bool> {
     if !disk.is_file() {
         return Some(content_before(disk, end).ok()? == Content::Nothing);

@@ -7,8 +7,8 @@
 //! it has a filesystem, a partition table, … ─ may be needed: the operator has to name the disk
 //! nothing on it is recognised ── may be left by earlier volumes: a command needs the disk to be named, too
 //! ```
-//! The caller collects the facts that it can know; what follows from them is decided here, for all callers alike.
-//! Invariant: nothing is changed by this, neither on the disk nor in any metadata.
+//! The caller collects the [`Facts`] that are available to it, and [`Facts::ownership`] draws the conclusion for all
+//! callers alike. Invariant: nothing is changed by this, neither on the disk nor in any metadata.
 
 mod content;
 mod neighbours;
@@ -23,7 +23,7 @@ pub use neighbours::{
 pub struct Facts {
     /// The process that has it open for writing, such as `qemu-system-x86 (4711)`.
     pub writer: Option<String>,
-    /// Another resource of this node whose metadata know it.
+    /// Another resource of this node whose metadata record this disk's identity.
     pub resource: Option<String>,
     /// A guest that is defined with it in this host's libvirt.
     pub guest: Option<String>,
@@ -50,9 +50,10 @@ pub enum Owner {
 pub enum Ownership {
     /// It is empty.
     Free,
-    /// It has no owner, as far as one can see: it is not empty, but nothing on it is recognised.
+    /// The disk has no known owner and is not empty, but its content is not recognised. It may be left from earlier
+    /// logical volumes.
     LeftOvers,
-    /// Somebody has created this on it, and may still need it.
+    /// The disk has a recognised format, such as a filesystem, which somebody may still need. The text names it.
     MaybeNeeded(&'static str),
     /// Its owner is known.
     Owned(Owner),

@@ -1,8 +1,12 @@
-//! The other resources of a node, and the disks that their metadata know. A restart may exchange device names, but
-//! not the identities that metadata record (docs/dev/design.md#disk-identity).
+//! Finds out whether a disk belongs to another resource of this node, a *neighbour*, before the disk is overwritten. A
+//! reboot may exchange device names, so this compares the disk's identity with those that the neighbours' superblocks
+//! record (docs/dev/design.md#disk-identity).
 //!
-//! Before a disk is overwritten, this tells whether it belongs to such a *neighbour*. A superblock lists its resource's
-//! volumes (the *row*) and the identity of each one's disk; a *tombstone* marks a removed volume.
+//! A superblock lists its resource's volumes (the *row*) and the identity of each one's disk; a *tombstone* marks a
+//! removed volume.
+//!
+//! The file also has the functions that read a superblock outside the replication engine, and [`replica_ids_in`], which
+//! lists the resource ids that a replica's own superblock may carry.
 
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -48,7 +52,8 @@ pub fn neighbours<'c>(
     others.map(neighbour).collect()
 }
 
-/// Name of the neighbour whose metadata know `device`, which was found at `path`. May block, like any read.
+/// The name of the neighbour whose metadata record the identity `device`, which the disk at `path` has. May block, like
+/// any read.
 pub fn owner_among<'n>(
     neighbours: &'n [Neighbour],
     path: &Path,
@@ -57,8 +62,8 @@ pub fn owner_among<'n>(
     if !device.is_known() {
         return None;
     }
-    // Some cheap disks all have the same serial number. If a neighbour's own disk is in its place, this one is not
-    // the neighbour's, too.
+    // Some cheap disks all have the same serial number. If one of the neighbour's configured paths leads to a different
+    // disk with this identity, that one is its disk, and the disk at `path` only shares the number.
     let in_place = |other: &Neighbour| {
         let mut disks = other.disks.iter();
         disks.any(|disk| disk_identity::at(disk) == *device && !is_same(disk, path))
@@ -70,8 +75,11 @@ pub fn owner_among<'n>(
     owners.next().map(|owner| owner.name.as_str())
 }
 
-/// Whether metadata, whose resource is configured with so many `disks`, know `device` and have not released it. A volume
-/// with a tombstone holds its disk as long as the configuration may still name that.
+/// Whether `superblock` records `device` as the disk of a volume that still needs it. `disks` is the number of volumes
+/// in the resource's configuration.
+///
+/// A removed volume keeps its disk as long as the configuration may still name it. Once the configuration has no more
+/// volumes than the superblock has without tombstones, it has dropped the removed ones, and their disks are free.
 fn holds(superblock: &Superblock, disks: usize, device: &DeviceIdentity) -> bool {
     let is_released = |place: usize| {
         superblock.row.as_ref().is_some_and(|row| {
@@ -83,8 +91,10 @@ fn holds(superblock: &Superblock, disks: usize, device: &DeviceIdentity) -> bool
     known.any(|(place, stored)| stored == device && !is_released(place))
 }
 
-/// All ids by which the replica whose metadata are in `meta` may know `resource`: those of the configured volumes,
-/// and the one in the metadata if these also name volumes that never joined and are not configured any more.
+/// All resource ids that the superblock in `meta` may legitimately carry. With several volumes, the id is derived from
+/// their layout, so there is one for each prefix of the configured volumes: the last ones may not have been added yet.
+/// The stored id is included, too, if the superblock lists further volumes whose addition was abandoned, and which are
+/// no longer configured.
 pub fn replica_ids_in(resource: &ResourceConfig, meta: &MetaPlace) -> Vec<ResourceId> {
     let superblock = superblock_in(meta);
     let longer = superblock.filter(|stored| is_longer(stored, resource.id(), &resource.row()));
@@ -112,7 +122,7 @@ pub fn superblock_in(meta: &MetaPlace) -> Option<Superblock> {
 }
 
 /// Reads both superblock copies of a metadata area. As in an attach, one that the disk cannot read counts as damaged:
-/// the other one says whose the disks are.
+/// the other copy is enough to identify the disks.
 ///
 /// # Errors
 /// If the area is too short, or cannot be read at all.

@@ -31,6 +31,7 @@ impl Holders {
         sysfs_dir(disk).map_or_else(Self::default, |dir| Self::below(&dir))
     }
 
+    /// The holders of the disk whose sysfs directory is `dir`, and those of its partitions.
     fn below(dir: &Path) -> Self {
         let partitions = entries(dir).into_iter();
         let partitions = partitions.filter(|dir| dir.join("partition").exists());
@@ -54,7 +55,8 @@ impl Holders {
         !self.groups.is_empty()
     }
 
-    /// What holds `disk`, and what helps; `None` if nothing does.
+    /// A sentence that says what holds `disk`, and the steps by which an administrator can release it. `None` if
+    /// nothing holds it.
     pub fn explain(&self, disk: &Path) -> Option<(String, Vec<String>)> {
         let devices = Vec::from_iter(self.devices.iter().cloned()).join(", ");
         if !self.has_volume_group() {
@@ -66,7 +68,7 @@ impl Holders {
             "this host's LVM has activated the volume group {} on it, so it is held by {devices}",
             names.join(", ")
         );
-        // By UUID: a guest's group often has the same name as that of its host.
+        // The group is selected by UUID, since a guest's group often has the same name as that of its host.
         let deactivate = self.groups.iter().map(|Group { name, uuid }| {
             format!("if {name} belongs to a guest, and not to this host: vgchange -an --select vg_uuid={uuid}")
         });

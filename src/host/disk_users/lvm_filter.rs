@@ -9,11 +9,12 @@ use std::path::{Path, PathBuf};
 /// udev's directories of lasting names, the best first.
 const LASTING_NAMES: [&str; 3] = ["disk/by-id", "disk/by-partuuid", "disk/by-path"];
 
-/// The step that hides `disk` and its partitions from the host's LVM.
+/// The instruction for an administrator that hides `disk` and its partitions from the host's LVM.
 pub fn lvm_filter_step(disk: &Path) -> String {
     step_below(Path::new("/dev"), disk)
 }
 
+/// Does the work of [`lvm_filter_step`]. `dev` is `/dev`, or another directory in tests.
 fn step_below(dev: &Path, disk: &Path) -> String {
     let Some(name) = lasting_name(dev, disk) else {
         return format!(
@@ -23,6 +24,7 @@ fn step_below(dev: &Path, disk: &Path) -> String {
         );
     };
     let name = name.to_string_lossy();
+    // The filter is a regular expression, so its special characters are escaped by brackets.
     let literal = name.chars().map(|char| match ".+*?()$".contains(char) {
         true => format!("[{char}]"),
         false => char.to_string(),
@@ -38,6 +40,7 @@ fn step_below(dev: &Path, disk: &Path) -> String {
 
 /// A name of `disk` below `dev` that neither depends on the order of detection, nor on what the guest writes.
 fn lasting_name(dev: &Path, disk: &Path) -> Option<PathBuf> {
+    // A path in a subdirectory of `/dev`, such as `/dev/disk/by-id/…`, is taken to be a lasting name already.
     if disk.starts_with(dev) && disk.parent() != Some(dev) {
         return Some(disk.to_owned());
     }

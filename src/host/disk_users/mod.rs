@@ -1,6 +1,6 @@
-//! Finds out who else uses a disk, and says what helps. An exclusive open detects mounts, LVM and other daemons, but
-//! not a guest's QEMU or a loop device, which take no lock and would go on writing. So the open files of all processes
-//! are searched, as far as this user may see them, and the files of all loop devices.
+//! Finds out who else uses a disk, and composes the advice for releasing it. An exclusive open detects mounts, LVM and
+//! other daemons, but not a guest's QEMU or a loop device, which take no lock and would go on writing. So the open
+//! files of all processes are searched, as far as this user may see them, and the files of all loop devices.
 
 mod holders;
 mod lvm_filter;
@@ -34,9 +34,9 @@ pub fn writer(disks: &[PathBuf], daemon: Option<i32>) -> Option<(PathBuf, String
         .or_else(|| loop_device(disks, Opens::ForWriting))
 }
 
-/// A disk that a virtual machine or a loop device has open for writing, and its user. Other processes do not count: an
-/// administrator who examines a disk is no reason to do without a replica. Through a loop device, this host mounts the
-/// filesystem in it.
+/// A disk that a virtual machine or a loop device has open for writing, and its user. Other processes do not count,
+/// since an administrator who examines a disk is no reason to refuse its attach. A loop device counts, because this
+/// host may have mounted the guest's filesystem through it.
 pub fn guest_or_loop(disks: &[PathBuf]) -> Option<(PathBuf, String)> {
     find_process(disks, None, Opens::ForWriting, is_vm_process)
         .or_else(|| loop_device(disks, Opens::ForWriting))
@@ -75,7 +75,7 @@ pub fn release_advice(user: &str) -> String {
     }
 }
 
-/// Why a disk could not be opened or locked, as far as that is known, and what helps.
+/// The likely reason why a disk could not be opened or locked, and the steps that an administrator can take.
 pub fn explain_busy_disk(disk: &Path) -> (String, Vec<String>) {
     let if_resource = "if a resource uses it: twinadm down RES".to_owned();
     let found = fs::metadata(disk).ok();

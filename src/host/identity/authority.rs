@@ -1,8 +1,9 @@
-//! The cluster's authority: its certificates say which key belongs to which node.
+//! The cluster's certificate authority: creates it, creates the nodes' key pairs, and issues the certificates that bind
+//! a key to a node.
 //!
-//! Certificates are valid from 1970 on and never expire. A cluster must fail over even if a machine has lost its
-//! clock, and its redundancy must not end one night because somebody forgot to renew them. Keys are taken away by a
-//! new authority instead (docs/security.md).
+//! Certificates are valid from 1970 on and never expire. A cluster must fail over even if a machine has lost its clock,
+//! and its redundancy must not end one night because somebody forgot to renew them. A key is revoked by replacing the
+//! authority instead (docs/security.md).
 
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
@@ -147,7 +148,8 @@ pub(super) fn sha256(bytes: &[u8]) -> [u8; 32] {
     hash
 }
 
-/// Whether `key`, PKCS #8, is the private key of this certificate of an authority.
+/// Whether `key`, in PKCS #8, is the private key for an authority's `certificate`. The certificate is not parsed, but
+/// searched for the bytes of the public key.
 pub(super) fn is_key_of(key: &[u8], certificate: &CertificateDer<'_>) -> bool {
     KeyPair::try_from(key).is_ok_and(|pair| {
         let public = pair.public_key_raw();

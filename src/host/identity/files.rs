@@ -1,4 +1,5 @@
-//! A node's keys as files: `keys/` in its state directory, mode 0700, each file 0600.
+//! Reads, writes, rotates and removes a node's keys. They are the files of `keys/` in its state directory, mode 0700,
+//! each file 0600.
 //!
 //! | file | what |
 //! |---|---|
@@ -8,7 +9,9 @@
 //! | `ca-key.der`, `tokens` | only where `init` was run |
 //! | `replaced` | fingerprints of earlier authorities, a line each; only after a replacement of all keys |
 //!
-//! While all keys of the cluster are replaced, `keys.next/` has their successors, in the same files.
+//! A *replacement* rotates all keys of the cluster to a new certificate authority. Each node first stores its new keys,
+//! the *next* keys, in `keys.next/` with the same file names. [`replace`] later renames `keys/` to `keys.left/` and
+//! `keys.next/` to `keys/`, and deletes the old keys. If that is interrupted, the next reader completes it.
 //!
 //! Invariant: a directory of keys appears whole and durable or not at all, and no file of `keys/` is written over.
 
@@ -178,11 +181,11 @@ impl NodeKeys {
         }
     }
 
-    /// Writes the successors of the keys in use, which stay in use until [`replace`]. Successors that came from another
-    /// node are replaced.
+    /// Writes these keys to `keys.next`. The present keys stay in use until [`replace`]. Earlier next keys are
+    /// overwritten, unless they include the new authority's private key, which exists nowhere else.
     ///
     /// # Errors
-    /// If there are no keys in use, if their successors were made on this node, or if they cannot be written.
+    /// If there are no keys in use, if `keys.next` holds an authority's private key, or if writing fails.
     pub fn write_next(
         &self,
         state_dir: &Path,
@@ -294,8 +297,8 @@ pub fn has_next_authority(state_dir: &Path) -> bool {
     state_dir.join(KEYS_NEXT).join(AUTHORITY_KEY).exists()
 }
 
-/// Whether the keys in use have replaced those of the authority with this fingerprint. They must never return: whoever
-/// has stolen them would be a node again.
+/// Whether the keys in use have replaced those of the authority with this fingerprint. Replaced keys must never be
+/// accepted again, since they may have been stolen.
 ///
 /// # Errors
 /// If that cannot be read.
@@ -367,7 +370,8 @@ pub fn replace(state_dir: &Path) -> Result<(), KeysError> {
         return Err(KeysError::Missing(next));
     }
     remove_discarded(state_dir)?;
-    // From here on only the next keys count: if this is killed, whoever opens the keys does the rest.
+    // This rename commits the replacement. If the process is killed after it, `complete_replacement` does the rest when
+    // the keys are next opened.
     fs::rename(&dir, state_dir.join(KEYS_DISCARDED)).map_err(io_error_at(&dir))?;
     sync_dir(state_dir)?;
     put_next_in_place(state_dir)?;
@@ -392,7 +396,8 @@ pub fn complete_replacement(state_dir: &Path) -> Result<(), KeysError> {
     Ok(())
 }
 
-/// Puts the next keys in place if there are no others. The caller has locked the state directory.
+/// Renames `keys.next` to `keys` if `keys` is missing, as in the middle of a replacement. The caller has locked the
+/// state directory.
 fn put_next_in_place(state_dir: &Path) -> Result<(), KeysError> {
     let (dir, next) = (state_dir.join(KEYS_DIR), state_dir.join(KEYS_NEXT));
     if exists(&dir)? || !exists(&next)? {
@@ -515,8 +520,8 @@ fn open_dir(path: &Path) -> Result<File, KeysError> {
     opened.map_err(io_error_at(path))
 }
 
-/// Creates the file `name` in `dir`, whose path is `path`, with the user and group of `owner`. Those are set through
-/// its descriptor, so that nothing else is given away if the name leads elsewhere by then.
+/// Creates the file `name` in `dir`, whose path is `path`, with the user and group of `owner`. The owner is set through
+/// the descriptor, so that no other file is affected if the name has been replaced by a link meanwhile.
 fn write_file(
     dir: &File,
     path: &Path,
@@ -543,7 +548,7 @@ fn give_to_owner(made: &File, owner: &fs::Metadata) -> io::Result<()> {
     }
 }
 
-/// Makes durable which keys a state directory has.
+/// Syncs a state directory, so that the renames of its key directories are durable.
 ///
 /// # Errors
 /// If the disk fails.

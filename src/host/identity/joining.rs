@@ -73,7 +73,8 @@ impl From<PeerTlsError> for JoinError {
     }
 }
 
-/// The rest of the time for one step that begins now, however slowly the issuer sends.
+/// Starts a deadline for one step, and returns a function that gives the time left. So an issuer that sends slowly
+/// cannot prolong the step.
 fn time_left() -> impl Fn() -> Duration {
     let deadline = Deadline::after(Timeout::Thread);
     move || deadline.left()

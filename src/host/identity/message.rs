@@ -1,8 +1,11 @@
-//! The messages between a joining node and the issuer, within TLS: bytes ↔ values.
+//! Encodes and parses the messages that a joining node and the issuer exchange within TLS.
 //!
-//! Each side sends one message: its length (2 bytes, little-endian), then as many bytes. A node without a
-//! configuration first asks for that, on a connection of its own. The answer is a refusal, or else an empty message,
-//! the text in parts, and another empty message.
+//! The joining node sends a [`JoinRequest`], and the issuer replies with a [`JoinAnswer`]. On the wire, each message is
+//! preceded by its length (2 bytes, little-endian).
+//!
+//! A node without a configuration first asks for that on a separate connection, by a request with the prefix
+//! [`ASKS_CONFIGURATION`]. The issuer replies with a refusal, or else with an empty message, the text in parts, and
+//! another empty message.
 //!
 //! The *issuer* is the node that holds the cluster's certificate authority, and a *token* the one-time credential with
 //! which a new node asks it for a certificate.
@@ -25,7 +28,8 @@ const REQUEST_VERSION: u8 = 1;
 /// version byte, and differs from it.
 pub const ASKS_CONFIGURATION: &[u8] = &[2];
 
-/// The cluster in the preamble of a node that has no configuration, and so knows neither that nor any node's id.
+/// The cluster hash that a node without a configuration puts into its *preamble*, the clear-text bytes before TLS. Such
+/// a node knows neither the cluster's name nor any node's id.
 pub const ANY_CLUSTER: u64 = 0;
 
 /// The request of a joining node.

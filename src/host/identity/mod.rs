@@ -7,8 +7,12 @@
 //! daemon ── files ──▶ peers (TLS between nodes), sealing (datagrams), tokens (who may join)
 //! ```
 //!
-//! Owns what is in `keys/` of a state directory. Knows neither threads nor what is said within TLS.
-//! [`token`] and [`message`] are pure.
+//! `twinadm init` creates the cluster's certificate authority on the first node, which then issues one-time tokens.
+//! `twinadm join` uses a token to get a certificate and the cluster's shared secret. The daemon uses the certificates
+//! for TLS, and the secret to authenticate datagrams.
+//!
+//! This module owns the directory `keys/` in a node's state directory. It starts no threads, and [`token`] and
+//! [`message`] do no I/O.
 //!
 //! Invariant: a private key never leaves the directory it was made in, and nothing secret is in the
 //! `Debug` form of anything here. See docs/dev/design.md#security.

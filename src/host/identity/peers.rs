@@ -155,8 +155,8 @@ impl PeerTls {
         ClientConnection::new(Arc::new(client), name)
     }
 
-    /// Whether `certificate` is that of the node with this index. That it is of the authority has been checked by
-    /// TLS.
+    /// Whether `certificate` is that of the node with this index. Only its name is checked here; TLS has verified its
+    /// signature already.
     pub fn is_of(&self, certificate: Option<&CertificateDer<'_>>, node: usize) -> bool {
         certificate.is_some_and(|der| is_valid_for_name(der, &self.names[node]))
     }

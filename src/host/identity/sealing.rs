@@ -2,9 +2,12 @@
 //! shows that a node of the cluster made the datagram. Nothing is encrypted.
 //!
 //! Each datagram is followed by 32 bytes: the HMAC-SHA256 of all of it. There is one key for each cluster, sender and
-//! receiver, derived from the cluster's secret (HKDF-SHA256). Sender and receiver are named in the datagram and
-//! covered by the HMAC. Replayed datagrams are recognised by the controller, from boot id, incarnation and sequence
-//! number.
+//! receiver, derived from the cluster's secret (HKDF-SHA256). Sender and receiver are named in the datagram and covered
+//! by the HMAC. Replays are not detected here: the quorum protocol recognises them by the sender's boot id, start count
+//! and sequence number.
+//!
+//! During a rotation of the cluster's keys, a node has its *present* keys and the *next* ones. [`Seals`] accepts both,
+//! and tracks which nodes have the next keys.
 
 use core::sync::atomic::{AtomicU64, Ordering};
 use core::time::Duration;

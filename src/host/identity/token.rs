@@ -1,8 +1,8 @@
-//! The token by which one node joins: text ↔ values.
+//! Encodes and parses the one-time token with which a node joins the cluster.
 //!
-//! `tbj1.` and base64url of, little-endian and without padding: cluster id (16), token id (8), token
-//! secret (16), SHA-256 of the authority's certificate (32), length and name of the issuer (1 + n),
-//! number of addresses (1), each as family (4 or 6), address, port; then crc32c of all that (4).
+//! A token is `tbj1.`, followed by unpadded base64url of these little-endian fields, with their lengths in bytes:
+//! cluster id (16), token id (8), token secret (16), SHA-256 of the authority's certificate (32), length and name of
+//! the issuer (1 + n), number of addresses (1), each as family (4 or 6), address, port; then crc32c of all that (4).
 //!
 //! The *issuer*, the node that holds the cluster's certificate authority, prints the token, and the operator passes it
 //! to `twinadm join` on the new node. It tells that node where the issuer is and which authority to trust, and proves

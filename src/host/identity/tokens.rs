@@ -1,4 +1,5 @@
-//! The tokens that an issuer has made and that are not used yet: a file beside its keys, one line each.
+//! Issues join tokens, and checks them when they are presented. The unused ones are stored in the file `tokens` beside
+//! the issuer's keys, one on each line.
 //!
 //! `ID HASH EXPIRES FAILED NODE`: the id and the SHA-256 of the secret in hexadecimal, seconds since 1970, how often
 //! it was tried with a wrong secret, and which node may use it. The secret itself is only in the token.
@@ -47,7 +48,8 @@ pub enum Redeemed {
     ForAnother,
 }
 
-/// Makes a token with which `node` can join, and records it in this state directory. `keys` are the newest here.
+/// Makes a token with which `node` can join, and records it in this state directory. During a key rotation, `keys` must
+/// be the new keys, since the token is stored beside them.
 ///
 /// # Errors
 /// If it cannot be recorded.

@@ -15,9 +15,10 @@ use twinblk_policy::guests::definition::is_agent_connected;
 /// Why a freeze did not succeed.
 #[derive(Debug)]
 pub enum FreezeError {
-    /// Nothing is left to thaw. In particular, a thaw would spoil the snapshot of another program that has frozen them.
+    /// This call has frozen nothing, and the caller must not thaw. If another program has frozen the filesystems, a
+    /// thaw would spoil its snapshot.
     Refused(LibvirtError),
-    /// Filesystems may be frozen, or become so later.
+    /// The outcome is unknown: filesystems may be frozen, or become so later. The caller must thaw them.
     Failed(LibvirtError),
 }
 
@@ -27,8 +28,8 @@ impl Domain {
         is_agent_connected(&self.xml(Xml::Live)?).or(Err(LibvirtError::Incomplete))
     }
 
-    /// Whether `action` can count on the guest, and on an agent in it. The channel of a paused, sleeping or crashed guest
-    /// stays open.
+    /// Whether the guest is in a state in which `action` can proceed, and has a connected agent. The channel alone is
+    /// not enough, since it stays open while a guest is paused, asleep or crashed.
     pub fn can_ask_agent(&self, action: Action) -> Result<bool> {
         Ok(treatment(self.condition()?, action) == Treatment::Proceed && self.has_agent()?)
     }
@@ -49,8 +50,9 @@ impl Domain {
             let ask = || self.pass_through("qemu-agent-command", command, &json!({}));
             within(timeout, ask).unwrap_or_default()
         };
-        // Afterwards, the freeze of another program cannot be told from an own one whose reply was lost. While the
-        // filesystems are frozen, the agent does not even tell the time.
+        // Check first whether another program has frozen the filesystems, since afterwards that looks like an own
+        // freeze whose reply was lost. `domtime` is the probe: it causes no taint, and the agent refuses it while
+        // filesystems are frozen.
         let time = within(timeout, || self.query("domtime", &[]));
         if matches!(time, Err(LibvirtError::Failed { .. }))
             && ask("guest-fsfreeze-status") == "frozen"
@@ -63,6 +65,7 @@ impl Domain {
         }
         let words = self.words("domfsfreeze", &[]);
         let frozen = self.libvirt.execute(&words, None, timeout).map(drop);
+        // An agent that cannot thaw has frozen nothing either.
         frozen.map_err(|error| match error {
             LibvirtError::Failed { .. } if lacks_thaw(&ask("guest-info")) => {
                 FreezeError::Refused(error)
@@ -71,12 +74,15 @@ impl Domain {
         })
     }
 
-    /// Thaws them, even after the caller's deadline. libvirt passes this on only when a running freeze has been answered.
+    /// Thaws the filesystems, even after the caller's deadline. If a freeze is still running, libvirt sends the thaw
+    /// only after the agent has answered that.
     pub fn thaw(&self) -> Result<()> {
         detached(|| self.change("domfsthaw", &[], Timeout::Storage))
     }
 
-    /// Like [`Self::thaw`], after a freeze whose outcome is unknown.
+    /// Like [`Self::thaw`], after a freeze whose outcome is unknown. If the agent still tells the time, nothing is
+    /// frozen yet, but the freeze may be queued in libvirt. So this first waits briefly, to keep the thaw from
+    /// overtaking it.
     pub fn thaw_unconfirmed(&self) -> Result<()> {
         if self.query("domtime", &[]).is_ok() {
             super::await_overtaken();

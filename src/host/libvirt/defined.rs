@@ -1,5 +1,8 @@
 //! Finds the guests of this host that are defined with a disk. One that is switched off has nothing open, but still
 //! needs its disk, also while libvirt is stopped.
+//!
+//! If libvirt is stopped, its definition files are read instead. The file also resolves the disk sources in a
+//! definition, such as volumes of storage pools, to paths and their backing chains.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -70,8 +73,8 @@ pub(crate) fn used_among<'a>(
     })))
 }
 
-/// Like [`reported`], but if the system instance is stopped, its files are read. A host without `virsh` has no other
-/// instance.
+/// Like [`reported`], but if libvirt's system instance (`qemu:///system`) is stopped, its files are read. For any other
+/// URI, a host without `virsh` counts as having no domains.
 pub fn definitions(libvirt: &Libvirt, kinds: &[Xml]) -> Result<Vec<Defined>> {
     match reported(libvirt, kinds) {
         // A libvirt that hangs may run guests that its files do not show.

@@ -66,7 +66,8 @@ impl Domain {
         field(&self.query("domblkinfo", &[target])?, "Capacity:").ok_or(LibvirtError::Incomplete)
     }
 
-    /// Adds the element `disk`. It keeps its address unless that is taken.
+    /// Attaches the XML element `disk`, whose target device is `target`. If libvirt refuses, this retries without the
+    /// element's `<address>`, which may be taken.
     pub fn attach(&self, scope: Scope, target: &str, disk: &str) -> Result<()> {
         let option = match scope {
             Scope::Live => "--live",
@@ -84,17 +85,18 @@ impl Domain {
         Ok(())
     }
 
-    /// Has QEMU take over the disks of a guest that has arrived by live migration, and leaves it paused. Only for the
-    /// node that serves them.
+    /// Has QEMU take over the disks of a guest that has arrived by live migration, and leaves it paused. Call this only
+    /// on the node that is Primary for those disks.
     ///
-    /// QEMU leaves them inactive until the guest is resumed. Meanwhile it aborts if a disk is resized, and before 10.0
-    /// also if the guest is migrated again, as by the failback after a drain.
+    /// QEMU leaves the disks inactive until the guest is resumed. Meanwhile it aborts if a disk is resized, and before
+    /// 10.0 also if the guest is migrated again, as by the failback after a drain.
     pub fn activate_disks(&self) -> Result<()> {
         let Err(error) = self.monitor("blockdev-set-active", &json!({ "active": true })) else {
             return Ok(());
         };
         match self.condition()? {
-            // An older QEMU lacks that command, so the guest runs for some milliseconds.
+            // An older QEMU lacks that command. Resuming the guest activates its disks, too, so it is run for some
+            // milliseconds.
             Condition::Paused => self.run_each(["resume", "suspend"]).map(drop),
             condition if may_have_inactive_disks(condition) => Err(error),
             _ => Ok(()),
@@ -130,8 +132,8 @@ impl Domain {
     }
 
     /// Switches disks to their mirrors, which are ready. `pauses`: the guest is paused meanwhile, so that it writes to
-    /// no new disk before its definition durably names that, and leaves all old disks at one point in time. It stays
-    /// paused if the command `before_resume` fails.
+    /// no new disk before its definition durably names that disk, and all old disks stop at the same point in time. It
+    /// stays paused if the command `before_resume` fails.
     ///
     /// This goes on if the program is killed, and keeps `lock` open until it has ended. After a timeout the guest
     /// may be paused, and QEMU may still complete the pivot.

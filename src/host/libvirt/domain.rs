@@ -1,4 +1,5 @@
-//! The state, the definition and the lifecycle of one guest.
+//! Queries and changes the state, the definition and the lifecycle of one libvirt domain, and passes QMP commands to
+//! its QEMU.
 //!
 //! Each method runs `virsh`. A *verb* is a `virsh` command with its options, and a [`Timeout`] class says how long it
 //! may take.
@@ -199,13 +200,13 @@ impl Domain {
         self.change(verb, &[], Timeout::Guest)
     }
 
-    /// Returns once the guest has no request in flight.
+    /// Pauses the guest, and returns once it has no disk request in flight.
     pub fn pause(&self) -> Result<()> {
         self.change("suspend", &[], Timeout::Query)
     }
 
-    /// Starts a process that succeeds when this guest is next started, stopped, paused or resumed. It fails at once if
-    /// libvirt ends before.
+    /// Starts a `virsh event` process that exits with success when this guest is next started, stopped, paused or
+    /// resumed. It fails at once if libvirt ends before.
     pub fn await_lifecycle_event(&self, launcher: Launcher) -> io::Result<Child> {
         let words = ["event", "--event", "lifecycle", "--domain", &self.name];
         self.libvirt.spawn(launcher, &words)

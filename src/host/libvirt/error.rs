@@ -2,6 +2,9 @@
 //!
 //! Only the messages of `virsh` itself are English in the C locale. Those of libvirtd are in the language of its host,
 //! and come without a code. So they are shown, but nothing is decided from them: ask libvirt for the state instead.
+//!
+//! The file also converts these errors into an `ErrorReport` with advice for the user, and into a `Fault`, the error of
+//! any operation on a guest, with or without libvirt.
 
 use std::time::Duration;
 

@@ -1,7 +1,9 @@
-//! Reads the definitions of a domain whose QEMU is halted from libvirt's files.
+//! Reads a domain's definitions from libvirt's files while its QEMU process is halted, since `virsh dumpxml` would
+//! block.
 //!
-//! From libvirt 11.0 on, `dumpxml` waits up to 30 s for the domain's job. A guest that is frozen, or paused for held
-//! I/O, may keep that for hours, and every command that looks at all domains would fail for it.
+//! From libvirt 11.0 on, `dumpxml` waits up to 30 s for the domain's job. twinblk halts a guest's process when its host
+//! loses the right to serve it, or when its I/O is held for long. A libvirt call to that QEMU may then hold the job,
+//! possibly for hours, and every command that looks at all domains would fail for it.
 //!
 //! *Halted* means that the QEMU process is stopped by a signal or a tracer (state `T` or `t` in `/proc`). The libvirt
 //! client asks [`Halted`] before each `dumpxml`, and uses its reply in place of that of `virsh`.
@@ -25,7 +27,8 @@ struct HaltedDomain {
 
 impl Halted {
     pub(super) fn of(libvirt: &Libvirt) -> Self {
-        // An instance with a socket of its own may have its directories beside that.
+        // `root` is the directory below which libvirt has its `run/` and `etc/`. An instance with its own socket may
+        // have them beside that socket. For any other URI the files are not known.
         let root = match libvirt.uri.strip_prefix("qemu+unix:///system?socket=") {
             Some(socket) => Path::new(socket).parent(),
             None => (libvirt.uri == SYSTEM_URI).then_some(Path::new("/")),

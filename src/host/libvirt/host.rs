@@ -1,4 +1,5 @@
-//! Queries about a host, and about many of its domains at once.
+//! Runs `virsh` queries about a host, such as its versions, and about many of its domains in one process. Also collects
+//! the facts for checking a live migration, and waits for the lifecycle events of any guest.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -25,7 +26,7 @@ pub enum Listed {
     Active,
     /// Those that have a definition.
     Persistent,
-    /// Those that run without one.
+    /// Those that run without a persistent definition.
     Transient,
     /// Those that have a managed save.
     Saved,
@@ -96,7 +97,7 @@ impl Libvirt {
         Ok(rows.map(str::to_owned).collect())
     }
 
-    /// These definitions of those `domains` that exist.
+    /// The definitions of the kinds `which`, for each of `domains` that exists.
     pub fn definitions<const N: usize>(
         &self,
         domains: &[impl AsRef<str>],
@@ -163,8 +164,9 @@ impl Libvirt {
         Ok(source)
     }
 
-    /// Asks QEMU what would block each guest's migration. Only guests with a device that QEMU alone can judge are
-    /// asked, since a monitor command makes libvirt mark the guest as tainted.
+    /// Asks QEMU what would block each guest's migration. Only guests with a device whose migratability the definition
+    /// does not show (the profile's `doubt`) are asked, since a monitor command makes libvirt mark the guest as
+    /// tainted.
     fn add_qemu_blockers(&self, guests: &mut BTreeMap<String, PresentGuest>) {
         const QUERY: &str = r#"{"execute":"query-migrate"}"#;
         let needs_qemu_check = Vec::from_iter(guests.iter_mut().filter(|(_, guest)| {

@@ -15,7 +15,8 @@ use crate::wait::{Timeout, time_left};
 use twinblk_policy::guests::condition::Condition;
 use twinblk_policy::guests::definition::with_pending_stop;
 
-/// Begins the names of twinblk's backup jobs. A job is known by the name of its socket.
+/// The prefix of the names of twinblk's backup jobs. libvirt has no job names, so the file name of the job's NBD socket
+/// serves as one.
 pub const BACKUP_PREFIX: &str = "twinblk-";
 
 /// Prints fields whose names no locale changes.
@@ -73,9 +74,9 @@ impl Domain {
         job_in(&self.query(JOB_INFO, &[])?)
     }
 
-    /// Begins a live migration, after which the guest is paused. `target` is the URI of the other libvirt, and the
-    /// administrator's options. QEMU slows a guest down that changes its memory faster than the link takes it, and
-    /// gives up if the guest stops for a disk error.
+    /// Begins a live migration, after which the guest is paused. `target` holds further arguments of `virsh migrate`:
+    /// the URI of the other libvirt, and the administrator's options. QEMU slows a guest down that changes its memory
+    /// faster than the link takes it, and gives up if the guest stops for a disk error.
     pub fn begin_migration(&self, target: &[String], launcher: Launcher) -> Result<Pending> {
         let mut words = vec!["--live", "--suspend", "--auto-converge", "--abort-on-error"];
         words.push(self.name());
@@ -102,7 +103,7 @@ impl Domain {
         with_pending_stop(&live.ok()?, || self.xml(Xml::Next).ok())
     }
 
-    /// `None` if nothing was sent yet.
+    /// The progress of the running migration; `None` if nothing was sent yet.
     pub fn migration_progress(&self) -> Result<Option<MigrationProgress>> {
         Ok(progress_in(&self.query(JOB_INFO, &[])?))
     }
@@ -120,8 +121,8 @@ impl Domain {
         Program::from(self.libvirt.command(launcher, &[verb])).args(words)
     }
 
-    /// Begins the backup that this file describes. This goes on if the program is killed, and keeps `lock` open
-    /// meanwhile.
+    /// Begins the backup that this file describes. `virsh` continues even if this process is killed, and keeps `lock`
+    /// open until it ends.
     pub fn begin_backup(&self, xml: &Path, lock: Option<File>) -> Result<()> {
         let words = ["backup-begin", "--domain", self.name(), "--backupxml"];
         let program = (self.libvirt.program(&words).arg(xml))

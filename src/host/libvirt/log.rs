@@ -26,6 +26,8 @@ impl Domain {
 fn end_in(log: &str) -> Option<Ended> {
     let last_run = log.rsplit(": starting up libvirt version").next()?;
     let (_, rest) = last_run.rsplit_once(": shutting down, reason=")?;
+    // `ByHand` is a shutdown of the guest's OS, and `ByOthers` a `virsh destroy` or `save`. Both mean that the guest
+    // should stay off.
     Some(match rest.lines().next()? {
         "shutdown" => Ended::ByHand,
         "destroyed" | "saved" => Ended::ByOthers,

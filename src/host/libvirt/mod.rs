@@ -47,7 +47,7 @@ pub fn await_overtaken() {
 /// The libvirt of a node that is not configured.
 pub const SYSTEM_URI: &str = "qemu:///system";
 
-/// libvirt's protocol carries no longer string.
+/// The limit for the output of one command. libvirt's protocol cannot carry a longer string.
 const REPLY_LEN_MAX: usize = 4 << 20;
 
 /// Separates the replies of a batch. XML cannot contain it.
@@ -56,7 +56,8 @@ const SEPARATOR: char = '\u{1e}';
 /// Most commands for one `virsh`, which gets them in one argument of at most 128 KiB.
 const BATCH_LEN_MAX: usize = 200;
 
-/// Turns the name of a program into the command that starts it.
+/// Builds the `Command` for a program. Through it, a caller can reset what the child must not inherit, such as the
+/// signal mask.
 pub type Launcher = fn(&'static str) -> Command;
 
 type Result<T, E = LibvirtError> = std::result::Result<T, E>;

@@ -13,7 +13,8 @@ use twinblk_policy::guests::definition::{pool_path, security_label};
 use twinblk_policy::readiness::guest::{Fact, Lack, Remedy, Supply};
 
 impl Libvirt {
-    /// The facts about those of `needs` that are objects of libvirt.
+    /// The facts about those of `needs` that libvirt manages as objects: networks, pools, pool volumes, network filters
+    /// and secrets.
     pub fn objects(&self, needs: &[Need]) -> Result<Vec<Fact>> {
         let asked = needs
             .iter()
@@ -123,11 +124,13 @@ impl Libvirt {
         verb: &str,
         input: Option<&str>,
     ) -> Result<String> {
+        // `virsh` spells the option for the emulator differently in `domcapabilities`.
         let emulator = match verb {
             "domcapabilities" => "emulatorbin",
             _ => "emulator",
         };
-        // libvirt runs the emulator to learn what it can do, so another node may only name a packaged QEMU.
+        // libvirt executes the emulator to learn its capabilities, and the path may come from another node. So it is
+        // passed on only if it is that of a packaged QEMU.
         let path = platform.emulator.as_deref();
         let options = [
             ("virttype", platform.virt_type.as_deref()),
@@ -174,7 +177,8 @@ fn is_packaged_qemu(path: &str) -> bool {
         || ["/usr/bin/kvm", "/usr/libexec/qemu-kvm"].contains(&path)
 }
 
-/// The commands that print the state and the definition of an object.
+/// The commands that print the state and the definition of an object. `echo` is a placeholder where no definition is
+/// needed.
 fn queries_for(need: &Need) -> Option<[Vec<&str>; 2]> {
     Some(match need {
         Need::Network(name) => [
@@ -223,6 +227,7 @@ fn fact_from_replies(need: &Need, state: &str, definition: &str) -> Fact {
         }
         _ => None,
     };
+    // A network may need host interfaces, and a volume in a directory pool needs its file.
     let implies = match need {
         Need::Network(_) => network_needs(definition),
         Need::PoolVolume { volume, .. } => {
@@ -234,7 +239,8 @@ fn fact_from_replies(need: &Need, state: &str, definition: &str) -> Fact {
         }
         _ => Vec::new(),
     };
-    // A pool that is mounted, such as one on NFS, is judged by the file that it implies.
+    // A volume on a server, as with Ceph or iSCSI, counts as remote. A volume in a mounted pool, such as one on NFS,
+    // does not: it implies a file, which is checked instead.
     let is_remote =
         matches!(need, Need::PoolVolume { .. }) && implies.is_empty() && has_server(definition);
     let present = if is_remote {

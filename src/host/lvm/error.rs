@@ -1,4 +1,5 @@
-//! Why LVM failed, and what the administrator can do.
+//! The errors of the LVM client: extracts the reason from a failed command's output, and turns each error into an
+//! `ErrorReport` with the next step for the administrator.
 
 use serde_json::Value;
 use twinblk_api::{Code, ErrorReport};
@@ -74,7 +75,8 @@ impl From<LvmError> for ErrorReport {
                 cause: ProgramError::NotInstalled,
             } => failed(program)
                 .next("to use files instead of LVM, name a directory: --pool /srv/images"),
-            // LVM advises to deactivate the volume, which the daemon has open.
+            // LVM refuses some changes to an active volume that has snapshots, and advises deactivating it. The daemon
+            // has it open, so the advice here is to remove the snapshots.
             LvmError::Failed { program, .. } if error.mentions("Snapshot origin") => {
                 failed(program).next("remove its snapshots first: twinadm snapshot list RES")
             }

@@ -50,13 +50,15 @@ pub fn is_filtered(device: &Path) -> bool {
 
 /// Whether LVM may activate a volume group at boot although its filter rejects the disk by a name in `/dev/disk`.
 pub fn ignores_filter_at_boot() -> bool {
-    // `lvm config` fails for a key that is not set.
+    // An `auto_activation_volume_list` limits what is activated, whatever the filter does. `lvm config` fails if that
+    // key is not set.
     let ask = |words: &[&str]| run("lvm", words, Duration::from_secs(10));
     ask(&["version"]).is_ok_and(|version| filters_by_kernel_name(&version))
         && ask(&["config", "activation/auto_activation_volume_list"]).is_err()
 }
 
-/// From 2.03.14 to 2.03.18, the scan that udev starts does not know the links to the device.
+/// Whether this output of `lvm version` is of 2.03.14 to 2.03.18. In those versions, the scan that udev starts matches
+/// filters only against the kernel's name of a device, and not against its links in `/dev/disk`.
 fn filters_by_kernel_name(version: &str) -> bool {
     let first = version.lines().next().unwrap_or_default();
     (14..=18).any(|patch| first.contains(&format!(" 2.03.{patch}(")))
@@ -93,7 +95,8 @@ fn run(program: &'static str, arguments: &[&str], timeout: Duration) -> Result<S
         .map_err(|error| LvmError::of(program, error))
 }
 
-/// Without the variable, LVM first warns about files that its caller has open.
+/// Sets the C locale, and suppresses LVM's warnings about inherited file descriptors, which would precede its real
+/// error.
 fn with_environment(program: Program) -> Program {
     program.c_locale().env("LVM_SUPPRESS_FD_WARNINGS", "1")
 }

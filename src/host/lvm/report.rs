@@ -1,4 +1,4 @@
-//! Parses the JSON reports of `lvs`, `vgs` and `pvs`.
+//! Runs and parses the JSON reports of `lvs`, `vgs` and `pvs`.
 
 use std::path::PathBuf;
 
@@ -96,7 +96,7 @@ impl Row {
         self.attribute(7) == Some('z')
     }
 
-    /// The pool of a thin volume. A cached volume has a `pool_lv`, too.
+    /// The pool of a thin volume. The target type is checked, since a cached volume has a `pool_lv`, too.
     pub(crate) fn thin_pool(&self) -> Option<&str> {
         (self.attribute(6) == Some('t')).then_some(&self.pool_lv)
     }
@@ -185,7 +185,7 @@ fn bytes<'de, D: Deserializer<'de>>(value: D) -> Result<u64, D::Error> {
         .map_err(D::Error::custom)
 }
 
-/// A flag that LVM does not know, as for an inactive or thin volume, is not set.
+/// Parses a flag column. A value that LVM reports as unknown, as for an inactive or thin volume, counts as `false`.
 fn flag<'de, D: Deserializer<'de>>(value: D) -> Result<bool, D::Error> {
     Ok(!["", "0", "-1", "unknown"].contains(&String::deserialize(value)?.as_str()))
 }

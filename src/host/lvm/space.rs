@@ -13,7 +13,8 @@ use super::{LvmError, Volume, run};
 use crate::sysfs::{DEPTH_MAX, attribute, place_below, slaves, whole_device};
 use crate::wait::Timeout;
 
-/// LVM checks a pool in steps of so many percent. One that is further beyond its threshold is not being extended.
+/// LVM checks a pool's usage in steps of this many percent. If a pool is further beyond its autoextend threshold than
+/// that, the extension evidently does not work.
 const EXTENSION_LAG_PERCENT: u8 = 5;
 
 /// The thin pools below a device, or below the filesystem of a file, by sysfs alone.
@@ -30,7 +31,7 @@ pub fn thin_pools_below(path: &Path) -> Vec<Volume> {
     pools
 }
 
-/// A volume group. It promises nothing, since thick volumes have all their space.
+/// The space of a volume group. It promises nothing, since thick volumes have all their space.
 pub(crate) fn of_group(group: &str) -> PoolStatus {
     let row = query("vgs", "vg_size,vg_free", &["--", group])
         .and_then(|mut rows| rows.pop().ok_or(LvmError::BadReport { program: "vgs" }));
@@ -45,7 +46,7 @@ pub(crate) fn of_group(group: &str) -> PoolStatus {
     }
 }
 
-/// A thin pool, with the promises of all its volumes, also those that are no replicas.
+/// The space of a thin pool. Its promised space includes all writable volumes in it, not only twinblk's.
 pub fn of_thin_pool(pool: &Volume) -> PoolStatus {
     let unknown = |why: String| PoolStatus::unknown(pool.to_string(), PoolKind::ThinPool, why);
     match Listing::of(&pool.group) {
@@ -76,6 +77,7 @@ fn in_listing(
     };
     let volumes = (listing.0.iter())
         .filter(|volume| volume.thin_pool() == Some(&pool.name) && !volume.is_read_only());
+    // If LVM extends the pool automatically, the free space of its group counts as room to grow.
     let is_extended = row.vg_free > 0
         && threshold().is_some_and(|percent| {
             row.usage() < Some(Usage::from_percent(percent + EXTENSION_LAG_PERCENT))
@@ -90,7 +92,8 @@ fn in_listing(
     })
 }
 
-/// The usage at which LVM extends the pool. `None` if that is off, as by default, unknown, or too late to rely on.
+/// The usage at which LVM extends the pool. `None` if the threshold is unknown or above 90 %, which is too late to rely
+/// on (100, the default, turns it off), or if `dmeventd` does not monitor the pool.
 fn extension_threshold(pool: &Volume) -> Option<u8> {
     let words = ["config", "activation/thin_pool_autoextend_threshold"];
     let setting = run("lvm", &words, Timeout::Query.get()).ok()?;

@@ -1,4 +1,5 @@
-//! Reads the mappings of thin volumes from the metadata snapshot of their pool.
+//! Reads from a thin pool's metadata snapshot which chunks of a volume are mapped (`thin_dump`), and which differ
+//! between two volumes (`thin_delta`).
 //!
 //! A pool has only one such snapshot, which even outlasts a reboot. Invariant: it is reserved only under a lock on the
 //! pool's device, and released only if it was reserved here.
@@ -67,7 +68,7 @@ pub struct ThinVolume {
 
 impl ThinPool {
     /// Passes the mapped ranges among the first `len` bytes of volume `id` to `mapped`, in any order. After an error
-    /// they are incomplete. `shell` starts `sh`.
+    /// they are incomplete. `shell` is a `Command` for `sh`, which the caller may have prepared.
     pub fn mappings(
         self,
         shell: Command,
@@ -127,11 +128,13 @@ impl ThinVolume {
         let row = Volume::of(path)?.row("lv_attr,lv_dm_path").ok()?;
         let dmsetup = |words: &[&str]| run("dmsetup", words, Timeout::Storage.get()).ok();
         let table = dmsetup(&["table", row.lv_dm_path.rsplit('/').next()?])?;
+        // The table is `START LENGTH thin POOL_DEVICE ID`. An external origin would be a further word.
         let ["0", _, "thin", pool, id] = table.split_whitespace().collect::<Vec<_>>()[..] else {
             return None;
         };
         let (major, minor) = pool.split_once(':')?;
         let pool_table = dmsetup(&["table", "-j", major, "-m", minor])?;
+        // The pool's table begins `START LENGTH thin-pool METADATA_DEVICE DATA_DEVICE CHUNK_SECTORS`.
         let [_, _, "thin-pool", metadata, _, sectors, ..] =
             pool_table.split_whitespace().collect::<Vec<_>>()[..]
         else {
@@ -163,7 +166,8 @@ impl ThinVolume {
         Ok(ranges)
     }
 
-    /// Whether chunks that `newer` shares with this snapshot still hold what they held when it was taken.
+    /// Whether this snapshot can be the base of a delta to `newer`. It must be in the same pool, and be read-only, so
+    /// that it still holds what it held when it was taken.
     pub fn is_base_for(&self, newer: &Self) -> bool {
         self.is_read_only && self.pool == newer.pool
     }

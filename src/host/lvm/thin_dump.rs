@@ -16,8 +16,9 @@ pub(super) enum DumpError {
     Count { found: u64, stated: Vec<(u64, u64)> },
 }
 
-/// Passes the mapped chunks of volume `id` to `mapped`. From version 1.0 on, mappings that occur in several places may
-/// be defined before the volume; with one volume, all that are defined are its own.
+/// Passes the mapped chunks of volume `id` to `mapped`. From version 1.0 on, `thin_dump` may print shared mappings in a
+/// `<def>` element before the volume. The dump is of a single volume, so every mapping in it counts, wherever it
+/// stands.
 pub(super) fn parse(
     dump: impl BufRead,
     id: u64,
@@ -41,6 +42,7 @@ pub(super) fn parse(
         mapped(first..first.saturating_add(count));
         found = found.saturating_add(count);
     }
+    // `stated` has the id and the chunk count of each `<device>`. There must be exactly one, and both must match.
     match stated == [(id, found)] {
         true => Ok(()),
         false => Err(DumpError::Count { found, stated }),

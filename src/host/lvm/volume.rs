@@ -200,7 +200,8 @@ impl Volume {
         self.change("lvcreate", &words)
     }
 
-    /// Merges this snapshot into its origin, at the next activation of that.
+    /// Requests the merge of this snapshot into its origin. If the origin is inactive or open, the merge begins at its
+    /// next activation.
     pub(crate) fn merge(&self) -> Result<(), LvmError> {
         self.change("lvconvert", &["--yes", "--merge"])
     }

@@ -129,7 +129,8 @@ impl Program {
         self
     }
 
-    /// Its standard input. It need not read it, and gets all of it even if this process is killed.
+    /// Passes `bytes` as standard input, through a file in memory. The program need not read them, and gets all of them
+    /// even if this process is killed.
     pub fn input(mut self, bytes: impl Into<Vec<u8>>) -> Self {
         self.input = Some(bytes.into());
         self
@@ -171,7 +172,8 @@ impl Program {
         self
     }
 
-    /// Gives it its own process group: signals for this one do not reach it, and a timeout kills its children, too.
+    /// Gives the program its own process group: signals for the caller's group do not reach it, and a timeout kills its
+    /// children, too.
     pub fn process_group(mut self) -> Self {
         self.command.process_group(0);
         self.leads_group = true;

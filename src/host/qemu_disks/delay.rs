@@ -1,8 +1,8 @@
 //! Makes a disk of a running libvirt guest wait for its NBD server, however long that is away.
 //!
-//! A guest that was protected while it ran keeps its old error policy, which QEMU cannot change, and libvirt before 9.2
-//! gives it no reconnect delay. A crash of the daemon would fail its requests. But QEMU can put another NBD node
-//! beneath the disk's format node while the guest writes. With a delay, that node repeats its requests on the next
+//! A guest that was moved onto twinblk while it ran keeps its old error policy, which QEMU cannot change, and libvirt
+//! before 9.2 gives it no reconnect delay. A crash of the daemon would fail its requests. But QEMU can put another NBD
+//! node beneath the disk's format node while the guest writes. With a delay, that node repeats its requests on the next
 //! connection.
 //!
 //! libvirt addresses the old node by name, for example to unplug the disk. So the node is replaced twice, and the
@@ -24,7 +24,8 @@ use twinblk_policy::guests::definition::Connection;
 /// Ten years: QEMU has no value for "for ever".
 pub const DELAY_SECS: u32 = 10 * 365 * 24 * 3600;
 
-/// Follows the socket's path in the name of a marker. QEMU does not show a node's delay, so an empty file records it.
+/// QEMU does not show a node's delay, so an empty *marker* file records that it was extended. The marker's path is that
+/// of the socket, then this infix, the QEMU process and the disk's index.
 const MARKER_INFIX: &str = ".waits-";
 
 /// Why a disk keeps its reconnect delay.
@@ -60,7 +61,8 @@ pub fn extend(
         nodes.find(|node| node["node-name"] == name)
     };
     let [own, spare] = ["libvirt", "twinblk"].map(|owner| format!("{owner}-{index}-storage"));
-    // A slice has a node of its own between the two, unless the format is raw.
+    // The NBD node's parent is the format node. If the disk is a `<slice>` of its source and not raw, libvirt puts a
+    // slice node between the two, which is then the parent.
     let parents = ["slice-sto", "format"].map(|layer| format!("libvirt-{index}-{layer}"));
     let parent = parents.iter().find(|name| find(name).is_some());
     let (Some(parent), Some(old)) = (parent, find(&own).or(find(&spare))) else {
@@ -75,7 +77,8 @@ pub fn extend(
             "export": connection.export,
             "reconnect-delay": DELAY_SECS,
             "cache": { "direct": old["cache"]["direct"], "no-flush": old["cache"]["no-flush"] },
-            // As in libvirt's own node: the format node decides about both.
+            // These two options are as in libvirt's own node. They leave read-only mode and discards to the format
+            // node.
             "auto-read-only": true,
             "discard": "unmap",
         }),

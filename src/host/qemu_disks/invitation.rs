@@ -20,8 +20,9 @@ use twinblk_policy::guests::definition::connections;
 pub struct Invitation(Vec<PathBuf>);
 
 impl Invitation {
-    /// Invites the domain with this name or UUID to the volumes in the element `disk`. If that fails, QEMU reports the
-    /// daemon's refusal; and the socket may be another server's.
+    /// Invites the domain with this name or UUID to the volumes in the element `disk`. A failure to write a file is
+    /// ignored. The socket may belong to another NBD server, which needs no invitation; otherwise QEMU will report the
+    /// daemon's refusal.
     pub fn new(domain: &str, disk: &str) -> Self {
         let all = connections(disk).unwrap_or_default().into_iter();
         let files = all.filter_map(|connection| Some(file_of(connection.socket?.as_ref(), domain)));

@@ -1,7 +1,10 @@
-//! Requests to a daemon that name their reply and their timeout, for `twinadm` and for the daemon's calls to its peer.
+//! Typed requests to a daemon: each [`Rpc`] knows the type of its reply and its timeout. `twinadm` uses them on the
+//! control socket, and a daemon for calls to its peer. This module builds requests and interprets replies, but does not
+//! send them.
 //!
-//! On the wire, any [`Reply`] can follow any [`Verb`]. [`status`] instead yields a `Status` or an [`RpcError`], so no
-//! caller handles a reply of another kind. A verb whose reply is not `Done` has a row in `requests.rs`.
+//! A [`Verb`] is the command in a request. On the wire, any [`Reply`] can follow any verb. A typed request such as
+//! [`status`] instead yields a `Status` or an [`RpcError`], so no caller handles a reply of another kind. A verb whose
+//! reply is not `Done` has a row in `requests.rs`.
 
 mod requests;
 #[cfg(test)]
@@ -59,7 +62,7 @@ impl<R> Rpc<R> {
         }
     }
 
-    /// How long the callee may work on it. The caller adds the way there.
+    /// How long the daemon may work on the request. The caller adds the time for the transport to its own timeout.
     pub fn time(&self) -> Duration {
         self.time
     }
@@ -76,7 +79,8 @@ impl<R> Rpc<R> {
         self
     }
 
-    /// The line for `node`, or for the node that gets it.
+    /// The request to send. With `node`, the daemon that receives it relays it to that node; otherwise it answers by
+    /// itself.
     pub fn call(&self, node: Option<&str>) -> Request {
         let mut call = self.call.clone();
         call.node = node.map(str::to_owned);
@@ -114,7 +118,7 @@ impl RpcError {
         matches!(self, Self::Refused(_)) && self.is(Code::BadRequest)
     }
 
-    /// The error of a dry run, as users see it.
+    /// The error of a dry run, as users see it. A daemon that does not know the request is reported as too old.
     pub fn of_dry_run(self) -> ErrorReport {
         let why =
             "a daemon that would take part in it is too old for a dry run; nothing was changed";
@@ -136,7 +140,8 @@ impl std::fmt::Display for RpcError {
     }
 }
 
-/// A daemon that relays a request reports the other node's silence as an error, so the id decides.
+/// A daemon that relays a request reports the other node's silence as an ordinary error. So the error's id decides
+/// whether it is a refusal or an unknown outcome.
 impl From<ErrorReport> for RpcError {
     fn from(report: ErrorReport) -> Self {
         match report.id {

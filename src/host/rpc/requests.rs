@@ -40,10 +40,10 @@ macro_rules! requests {
 }
 
 requests! {
-    /// Any verb that has no row of its own.
+    /// Any command whose reply only says whether it has changed something.
     verb(verb: Verb) -> Done = verb,
         Reply::Done { changed, message } => Done { changed, message };
-    /// A request that holds while its connection is open. One line of progress confirms it.
+    /// A request that stays in effect while its connection is open. The daemon confirms it with one progress message.
     stream(verb: Verb) -> () = verb,
         Reply::Progress { .. } => ();
 
@@ -54,9 +54,10 @@ requests! {
 
     status(resource: Option<&str>) -> Status = Verb::Status { resource: resource.map(Into::into), brief: false },
         Reply::Status(status) => *status;
-    /// A status of which only the one entry of `resources` counts.
+    /// A shortened status, in which only the entry for `resource` is meaningful.
     brief_status(resource: &str) -> Status = Verb::Status { resource: Some(resource.into()), brief: true },
         Reply::Status(status) => *status;
+    /// The present state as events and, unless `now`, each later change.
     events(resource: Option<&str>, now: bool) -> Event =
         Verb::Events2 { resource: resource.map(Into::into), now },
         Reply::Event(event) => event;
@@ -66,8 +67,10 @@ requests! {
         Reply::Host(report) => *report;
     quorum() -> QuorumReport = Verb::Quorum,
         Reply::Quorum(report) => *report;
+    /// Why the node is Primary of the resource, or is not.
     why(resource: &str) -> WhyReport = Verb::Why { resource: resource.into() },
         Reply::Why(report) => *report;
+    /// What would happen if the node `kill` failed.
     what_if(kill: &str) -> WhatIfReport = Verb::WhatIf { kill: kill.into() },
         Reply::WhatIf(report) => *report;
     history(resource: &str, count: u32) -> HistoryReport =
@@ -76,14 +79,17 @@ requests! {
     encryption() -> BTreeMap<String, Option<bool>> = Verb::Encryption,
         Reply::Encryption { volumes } => volumes;
 
+    /// Applies the node's configuration files to what it runs.
     adjust(resource: Option<&str>, dry_run: bool) -> Vec<ConfigChange> =
         Verb::Adjust { resource: resource.map(Into::into), dry_run },
         Reply::Adjusted { changes, .. } => changes;
+    /// Sends the configuration files to the other nodes, and adjusts all nodes.
     apply(resource: Option<&str>, dry_run: bool, force: bool) -> ApplyReport =
         Verb::Apply { resource: resource.map(Into::into), dry_run, force },
         Reply::Applied(report) => report;
     list_files() -> BTreeMap<String, FileState> = Verb::ListFiles,
         Reply::Files { files } => files;
+    /// Has the node take the configuration files that the sender offers, and adjust.
     fetch_files() -> Vec<ConfigChange> = Verb::FetchFiles,
         Reply::Adjusted { changes, .. } => changes;
 
@@ -95,22 +101,28 @@ requests! {
     volume_use(resource: &str, volume: u16, may_leave: bool) -> VolumeUse =
         Verb::VolumeUse { resource: resource.into(), volume, may_leave },
         Reply::VolumeUse(report) => report;
-    /// For [`Verb::Part`], [`Verb::Disks`] and [`Verb::RemovePart`].
+    /// Has a node do its part of creating a resource ([`Verb::Part`]), of creating or extending disks
+    /// ([`Verb::Disks`]), or of removing a resource ([`Verb::RemovePart`]).
     part(verb: Verb) -> PartReport = verb,
         Reply::Part(report) => report;
+    /// Has a node do its part of renaming or deleting the resource's guest.
     guest_part(resource: &str, part: GuestPart) -> PartReport = Verb::GuestPart { resource: resource.into(), part },
         Reply::Part(report) => report;
+    /// Has a host that replaces another one create an empty replica.
     create_replica(order: ReplicaOrder) -> PartReport = Verb::Replace(ReplaceStep::Replica(order)),
         Reply::Part(report) => report;
 
     list_snapshots(resource: &str) -> SnapshotReport = snapshot_command(resource, SnapshotStep::List),
         Reply::Snapshots(report) => *report;
+    /// Like [`list_snapshots`], but without the list, so that LVM is not asked.
     snapshot_state(resource: &str) -> SnapshotReport = snapshot_command(resource, SnapshotStep::Show),
         Reply::Snapshots(report) => *report;
+    /// The guest's definition, UEFI variables and TPM state that were stored with a snapshot; `None` if there are none.
     snapshot_guest_state(resource: &str, name: &str) -> Option<GuestStateReport> =
         snapshot_command(resource, SnapshotStep::GuestState { name: name.into() }),
         Reply::GuestState(report) => Some(*report),
         Reply::Done { .. } => None;
+    /// What a replica or a snapshot holds.
     content(resource: &str, query: ContentQuery) -> ContentReport =
         Verb::Content { resource: resource.into(), query },
         Reply::Content(report) => report;
@@ -122,11 +134,13 @@ requests! {
     kept_states(resource: &str) -> Vec<KeptState> =
         Verb::GuestGeneration { resource: resource.into(), step: GenerationStep::List },
         Reply::KeptStates { states } => states;
+    /// Fetches one of the copies that [`kept_states`] lists; `None` if there is none.
     kept_state(resource: &str, copy: Option<String>) -> Option<GuestStateReport> =
         Verb::GuestGeneration { resource: resource.into(), step: GenerationStep::Fetch { copy } },
         Reply::GuestState(report) => Some(*report),
         Reply::Done { .. } => None;
 
+    /// Whether the node's machine has what a guest needs.
     guest_check(requirements: Vec<HostRequirement>) -> GuestCheckReport =
         Verb::GuestCheck { requirements },
         Reply::GuestCheck(report) => *report;
@@ -145,6 +159,7 @@ requests! {
     fingerprints(paths: Vec<String>) -> Vec<Option<(u64, u32)>> =
         Verb::Readiness(ReadinessStep::Fingerprints { paths }),
         Reply::Fingerprints { files } => files;
+    /// Fails if anybody but the domain `own` uses one of these files or devices.
     check_unused(paths: Vec<String>, own: Option<&str>) -> () =
         Verb::Readiness(ReadinessStep::CheckUnused { paths, own: own.map(Into::into) }),
         Reply::Done { .. } => ();
@@ -155,19 +170,20 @@ requests! {
         Verb::Readiness(ReadinessStep::MigrationSource { domains }),
         Reply::MigrationSource(source) => *source;
 
-    /// For the requests that list or change the records of long-running commands (tasks).
+    /// Lists or changes the records of long-running commands (tasks).
     operations(request: TaskRequest) -> TaskList = Verb::Operation { request },
         Reply::Operations(list) => *list;
-    /// For the requests that return the output of a long-running command.
+    /// Fetches the output of a long-running command.
     command_output(request: TaskRequest) -> CommandOutput = Verb::Operation { request },
         Reply::CommandOutput(output) => output;
     /// For [`PowerRequest::Report`] and [`PowerRequest::Refresh`].
     power_report(request: PowerRequest) -> PowerReport = Verb::Power(request),
         Reply::Power(report) => *report;
 
+    /// Says whether the sender keeps running, and asks which problems the node reports, to coordinate notifications.
     notify_sync(intent: NodeIntent) -> NotifyDigest = Verb::NotifySync { intent },
         Reply::NotifyDigest(digest) => digest;
-    /// The reply is the receiver's error, if any.
+    /// Has the node deliver a notification that the asking host could not. The reply is the delivery's error, if any.
     notify_relay(receiver: String, message: String) -> Option<String> = Verb::NotifyRelay { receiver, message },
         Reply::NotifyRelayed { error } => error;
     notify_test() -> Vec<TestDelivery> = Verb::NotifyTest,
@@ -180,6 +196,7 @@ requests! {
         Reply::Net(report) => *report;
     measure_paths() -> Vec<PathProbe> = Verb::Measure(Measurement::Paths),
         Reply::Paths { paths } => paths;
+    /// How long the node takes to record a quorum vote on its root disk.
     measure_votes() -> VoteTimes = Verb::Measure(Measurement::Votes),
         Reply::Votes(times) => times;
 }

@@ -1,4 +1,8 @@
-//! Why a snapshot failed, and what the administrator can do.
+//! The errors of taking, removing and merging snapshots, and their conversion into an `ErrorReport` with the next step
+//! for the administrator.
+//!
+//! A *named* snapshot is one that an operator or a backup asks for. The others are LVM snapshots that the daemon takes
+//! of a volume (their *origin*) before a resync overwrites it. They can be merged back if the resync's source is lost.
 
 use std::io;
 use std::path::PathBuf;

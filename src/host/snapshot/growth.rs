@@ -24,7 +24,7 @@ const POOL_FILLING_PERCENT: u8 = 70;
 /// Bytes with which the kernel records one saved chunk.
 const EXCEPTION_LEN: u64 = 16;
 
-/// Extends a thick snapshot if it is short of space, and returns the room that it has then.
+/// Extends a thick snapshot if it is short of space, and returns how much may then be written before it overflows.
 pub fn grow(request: &GrowthRequest) -> SnapshotRoom {
     let Some(snapshot) = Volume::of(&request.path) else {
         return SnapshotRoom::Unlimited;
@@ -101,7 +101,7 @@ pub(super) fn initial_size(min_bytes: u64, spare: u64) -> u64 {
     min_bytes.max((min_bytes + spare / 4).min(2 * HEADROOM_BYTES))
 }
 
-/// The bytes of a thick snapshot, and those that it could get.
+/// A thick snapshot's size and unused bytes, and the bytes that its volume group can spare.
 #[derive(Clone, Copy, Debug)]
 struct Space {
     size: u64,
@@ -122,7 +122,8 @@ impl Space {
             true => used + headroom + headroom / 2,
             false => self.size,
         };
-        // Writes that do not fit are refused, so they take no space in vain.
+        // Space for announced writes is reserved only if all of them fit. Otherwise the caller refuses them, and the
+        // space would be wasted.
         let announced = used.saturating_add(request.announced_bytes).min(size_max);
         if announced <= used + available {
             wanted = wanted.max(announced);

@@ -1,9 +1,11 @@
 //! Takes, inspects and removes the snapshots of this host's disks: LVM snapshots and reflinks.
 //!
-//! [`named`] and [`resync`] differ in names, sizes and lifetime. Both run in a process of their own, since LVM may hang.
+//! [`named`] handles the snapshots that an operator or a backup asks for, and [`resync`] those that the daemon takes
+//! before a resync overwrites a replica. Both run in a helper process, since LVM may hang. [`growth`] extends thick
+//! snapshots before they overflow, and [`marker`] defines the sector that flags a half-restored volume.
 //!
-//! Invariant: only what was created here is removed. A logical volume has a tag; a file had to be absent before its
-//! snapshot was recorded.
+//! Invariant: only what was created here is removed. An LVM snapshot is recognised by its tag. A reflink is recorded as
+//! twinblk's only if no file had its name before.
 
 mod error;
 pub mod growth;

@@ -43,6 +43,7 @@ pub fn execute(mut request: StorageOrder) -> Result<Vec<SnapshotInfo>, SnapshotE
         Flock::lock(File::open(&request.lock)?, FlockArg::LockExclusive)
             .map_err(|(_, errno)| errno.into())
     };
+    // An LVM command may still run after its caller has timed out. The lock makes a later change wait for it.
     let changes = matches!(request.step, StorageStep::Take | StorageStep::Remove);
     let _lock = changes.then(lock).transpose().map_err(at(&request.lock))?;
     let mut groups = Groups::default();
@@ -167,7 +168,7 @@ fn plan_logical(
     }
 }
 
-/// The filesystem of a reflink needs room for a tenth of the volume to be overwritten.
+/// Checks that a reflink's filesystem has enough free space for a tenth of the volume to be overwritten.
 fn check_free_space(volume: &SnapshotVolume) -> Result<(), SnapshotBlocker> {
     let (directory, needed) = (volume.pool.clone(), volume.size_bytes / 10);
     match files::free_bytes(directory.as_ref()) {

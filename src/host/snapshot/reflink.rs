@@ -1,7 +1,8 @@
 //! Snapshots of image files on XFS and Btrfs, as *reflinks*: clones that share their blocks with the original.
 //!
 //! A clone takes time for each extent, and blocks all I/O to its source meanwhile: for a fragmented file, longer than
-//! `disk-timeout`. So the file is first staged piece by piece. XFS then skips the extents that are shared already.
+//! `disk-timeout`. So [`stage`] first clones the file piece by piece while the guest writes. On XFS the final clone in
+//! [`take`] is then short, since it skips the extents that are shared already.
 
 use std::fs::{File, Permissions};
 use std::io;
@@ -28,6 +29,7 @@ pub(super) fn stage(disk: &Path, snapshot: &Path) -> io::Result<()> {
         .open(snapshot)?;
     let disk = File::open(disk)?;
     match_nocow(&disk, &copy)?;
+    // On these filesystems `copy_file_range` shares the blocks instead of copying them.
     while copy_file_range(&disk, None, &copy, None, STAGE_LEN)? > 0 {}
     copy.sync_all()
 }
@@ -41,8 +43,9 @@ pub(super) fn take(disk: &Path, snapshot: &Path) -> io::Result<()> {
     sync_parent(snapshot)
 }
 
-/// Btrfs clones only between files that both have checksums, or both have none (`chattr +C`). A new file inherits the
-/// attribute from its directory, and can change it only while it is empty.
+/// Gives the `empty` file the same no-copy-on-write attribute as `disk`. Btrfs clones only between files that both have
+/// checksums, or both have none (`chattr +C`). A new file inherits the attribute from its directory, and can change it
+/// only while it is empty.
 fn match_nocow(disk: &File, empty: &File) -> io::Result<()> {
     let (Ok(wanted), Ok(inherited)) = (ioctl_getflags(disk), ioctl_getflags(empty)) else {
         return Ok(());

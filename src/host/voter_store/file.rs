@@ -203,8 +203,9 @@ pub struct StoreIdentity {
     pub fresh_voter: VoterId,
 }
 
-/// First incarnation number of a new store, chosen at random: votes and grants name an incarnation and no store, so
-/// those recorded from the previous store must not match. 31 bits leave room for 2^31 restarts.
+/// First incarnation number of a new store, chosen at random. Votes and lease grants name an incarnation but not a
+/// store, so those that were recorded from this node's previous store must not match. 31 bits leave room for 2^31
+/// restarts.
 fn first_incarnation(fresh_voter: VoterId) -> u32 {
     let [a, b, c, d, ..] = fresh_voter.0.to_le_bytes();
     u32::from_le_bytes([a, b, c, d]) & (u32::MAX >> 1)
@@ -320,8 +321,8 @@ impl<F: StoreFile> Entries<F> {
         Ok(())
     }
 
-    /// Writes everything again, unchanged, as a vote on all resources would: beside the newest generations, and with
-    /// one sync. If this fails, the next records are written to the same sectors.
+    /// Tests that the store is writable, by writing a new generation of every entry with unchanged content, and one
+    /// sync. If this fails, the generations do not advance, so the next records go to the same sectors.
     ///
     /// These are also the only sectors that a failed write has left in doubt, so a success ends that failure.
     pub(super) fn test_write(&mut self) -> io::Result<()> {

@@ -16,13 +16,15 @@ use crate::files::replace_private;
 pub const ORIGIN_FILE: &str = "voter-store.origin";
 
 /// Whether the note says that the store of `voter` was another file. A store without a note is from an earlier release,
-/// or its administrator has vouched for it.
+/// or its administrator has removed the note to vouch for it. A note with another `voter` id is about an earlier store,
+/// and is ignored.
 pub(super) fn is_copy(dir: &Path, store: &File, voter: VoterId) -> bool {
     let noted = fs::read_to_string(dir.join(ORIGIN_FILE)).unwrap_or_default();
     noted.starts_with(&prefix(voter)) && note(store, voter).is_some_and(|now| now != noted)
 }
 
-/// A full disk must not keep a voter from starting, so a failure leaves this to the next start.
+/// Writes the note for the open `store`, if it has changed. A failure is ignored, since a full disk must not keep a
+/// voter from starting; the next start tries again.
 pub(super) fn record(dir: &Path, store: &File, voter: VoterId) {
     let path = dir.join(ORIGIN_FILE);
     if let Some(note) = note(store, voter)
@@ -32,7 +34,8 @@ pub(super) fn record(dir: &Path, store: &File, voter: VoterId) {
     }
 }
 
-/// `None` on a filesystem whose files have no lasting identity.
+/// The text of the note: the store's random id `voter`, and its file's inode and birth time. `None` on a filesystem
+/// whose files have no lasting identity.
 fn note(store: &File, voter: VoterId) -> Option<String> {
     let identity = disk_identity::of(store);
     identity

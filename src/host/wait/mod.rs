@@ -81,7 +81,8 @@ impl<'a> Wait<'a> {
         self
     }
 
-    /// Repeats the first check `count` times even past the limit, because the checks themselves bring the result about.
+    /// Allows `count` more checks after the first, even past the limit. This is for checks that themselves bring the
+    /// result about.
     pub fn repeating(mut self, count: usize) -> Self {
         self.forced_checks_left = count;
         self
@@ -152,7 +153,7 @@ impl<'a> Wait<'a> {
 
     /// Waits for an event. `block` waits for it at most for the time that it is given.
     pub fn on<T>(mut self, mut block: impl FnMut(Duration) -> Option<T>) -> Answer<T> {
-        // An idle daemon must not wake up without a reason.
+        // Without a cancellation to poll, block for the whole remaining time, so that an idle daemon does not wake up.
         if self.is_cancelled.is_none() {
             self.interval_max = FOREVER;
         }

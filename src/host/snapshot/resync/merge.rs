@@ -5,6 +5,10 @@
 //!
 //! This restores a consistent replica after the source of its resync was lost. The caller runs [`prepare`], [`begin`]
 //! and [`end`] in that order, and can repeat them after an interruption; [`remaining`] reports the progress.
+//!
+//! LVM forgets a snapshot once it is merged. So the volume gets an LVM tag, `MERGED_TAG`, before the merge is
+//! requested, by which a repeated command recognises a finished merge. An `Origin` is what `lvs` says about the volume
+//! and its snapshot.
 
 use super::SUFFIX;
 use super::origin::{MERGED_TAG, Origin, State};
@@ -37,11 +41,12 @@ pub fn begin(volume: &Volume) -> Result<(), SnapshotError> {
             deactivate(volume, &origin)?;
             request(volume)?;
         }
+        // An interrupted command has requested the merge already, and it may even have finished.
         State::Merging | State::Absent if origin.is_merge_tagged => {}
         _ => return Err(SnapshotError::Lost(volume.clone())),
     }
-    // The same may have happened just now: then this fails, instead of leaving a merge that waits for a boot. The
-    // merge begins with an activation, and nothing can have the volume open before that.
+    // Deactivate again, in case something activated the volume just before the request. If it is open, this fails,
+    // instead of silently leaving a merge that waits for the next boot. The activation below then starts the merge.
     deactivate(volume, &Origin::read(volume)?)?;
     Ok(volume.activate()?)
 }
@@ -63,6 +68,8 @@ pub fn end(volume: &Volume) -> Result<(), SnapshotError> {
     Ok(volume.remove_tag(MERGED_TAG)?)
 }
 
+/// Tags the volume and asks LVM for the merge. If LVM has certainly refused, the tag is removed again, so that the
+/// volume cannot later pass for a merged one.
 fn request(volume: &Volume) -> Result<(), SnapshotError> {
     volume.add_tag(MERGED_TAG)?;
     let requested = volume.with_suffix(SUFFIX).merge();

@@ -1,9 +1,9 @@
 //! Takes, inspects and removes LVM snapshots of a resync target's volumes, like DRBD's `before-resync-target` handler.
 //!
 //! A replica is inconsistent during a resync. If the source is lost, merging the snapshots restores the earlier data.
-//! The daemon knows whether that data is consistent: it records this before the first block is copied. An `Origin` is
-//! what `lvs` says about one volume and its snapshot. A volume's *merge tag* is an LVM tag which shows that a merge was
-//! requested, since the snapshot disappears when the merge ends.
+//! Whether that data is consistent is not decided here: the daemon records it before the first block is copied. An
+//! `Origin` is what `lvs` says about one volume and its snapshot. A volume's *merge tag* is an LVM tag which shows that
+//! a merge was requested, since the snapshot disappears when the merge ends.
 
 pub mod merge;
 mod origin;
@@ -35,7 +35,7 @@ pub enum Health {
 }
 
 impl Health {
-    /// Its name in the reply to the daemon.
+    /// The word by which the helper process that runs this module reports the state to the daemon.
     pub fn word(self) -> &'static str {
         match self {
             Self::Valid => "there",
