@@ -16,12 +16,13 @@ use crate::files::open_direct;
 /// The unit in which copies of a volume are read and compared.
 pub const CHUNK_LEN: usize = 1 << 20;
 
-/// Of a buffer for direct I/O.
+/// The alignment of a buffer for direct I/O.
 const ALIGNMENT: usize = 4096;
 
+/// The `statfs` magic number of ZFS.
 const ZFS: FsType = FsType(0x2fc1_2fc1);
 
-/// Most ranges of a list, so that it fits an answer of the daemon.
+/// Most ranges that [`coalesce`] returns, so that the list fits into one reply of the daemon.
 const EXTENTS_MAX: usize = 1 << 16;
 
 /// A file or device with the raw data of a volume.
@@ -52,7 +53,8 @@ impl RawImage {
         Ok(chunk)
     }
 
-    /// Ascending ranges, outside of which everything reads as zeroes.
+    /// The ranges that may hold data, in ascending order; everything else reads as zeroes. They come from a thin
+    /// volume's mappings or a file's holes. If neither is known, the whole volume is one range.
     pub fn extents(&self) -> Vec<Range<u64>> {
         let known = match ThinVolume::of(&self.path) {
             Some(thin) => thin.data_ranges(self.size).ok().map(coalesce),
@@ -62,7 +64,8 @@ impl RawImage {
     }
 
     fn file_extents(&self) -> Option<Vec<Range<u64>>> {
-        // The lost end of a truncated file is no hole.
+        // A file that is shorter than the volume has no known extents. Its missing end must cause a read error, and not
+        // pass for a hole.
         self.file
             .metadata()
             .ok()
@@ -87,7 +90,8 @@ pub fn digest(chunk: &[u8]) -> String {
     blake3::hash(chunk).to_hex().to_string()
 }
 
-/// Joins ranges with ascending starts that touch. Beyond a bound, it also closes the shortest gaps.
+/// Merges ranges that touch or overlap; they must be sorted by their starts. If more than `EXTENTS_MAX` remain, it
+/// also merges across gaps, doubling the gap length until few enough are left.
 pub fn coalesce(ranges: impl IntoIterator<Item = Range<u64>>) -> Vec<Range<u64>> {
     let absorbs = |last: &mut Range<u64>, next: &Range<u64>, gap: u64| {
         let is_near = next.start <= last.end.saturating_add(gap);

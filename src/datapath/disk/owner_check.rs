@@ -1,8 +1,9 @@
 //! Refuses a disk that belongs to something else, before it is offered to the engine, which would have the peer's
 //! data copied over it (docs/dev/design.md#disk-ownership).
 //!
-//! Only disks that the replica's own metadata do not know are checked. So a disk that hangs or is damaged elsewhere
-//! does not hold up resources whose disks are the same as before.
+//! A disk is looked up in the metadata of other resources only if its identity is not the one that this replica has
+//! recorded. So a disk that hangs or is damaged elsewhere does not hold up resources whose disks are the same as
+//! before.
 //!
 //! This file also records in the superblock (`own`) when the disks were written to while the replica was closed, so
 //! that it counts as outdated or is compared in full. It all runs on the thread that opens the devices.
@@ -65,7 +66,8 @@ pub(super) struct Expected {
     pub(super) neighbours: Vec<Neighbour>,
     /// What this node remembers about the replica on its root disk, apart from the replica's own metadata.
     pub(super) known: KnownReplicas,
-    /// The newest committed view counts on no other replica.
+    /// The newest committed view lists no other replica as in sync. `known.only_copy` says the same of the newest view
+    /// that this node has accepted, which may not be committed.
     pub(super) alone: bool,
     /// The newest view names the peer as Primary.
     pub(super) was_secondary: bool,
@@ -160,7 +162,7 @@ impl Expected {
         Ok(Some(evidence))
     }
 
-    /// Whether this replica is the only up-to-date one, by this node's own record or by the newest view.
+    /// Whether this replica may be the only up-to-date one, by the newest accepted view or by the newest committed one.
     fn is_only_copy(&self) -> bool {
         self.known.only_copy || self.alone
     }
@@ -226,8 +228,9 @@ impl Expected {
         Ok(change)
     }
 
-    /// Protects an image that was copied to a new replica after `create-md`, as that would have done. The peer may
-    /// become the first Primary while this node cannot be asked.
+    /// Protects an image that was copied to a new replica after `create-md`, as `create-md` does with data that it
+    /// finds. Otherwise the peer could become the first Primary while this node is unreachable, and a resync would
+    /// later overwrite the image.
     pub(super) fn protect_if_prefilled(
         &self,
         own: &Superblock,
@@ -280,8 +283,9 @@ impl Expected {
         })
     }
 
-    /// Whether a guest has a disk that holds data of this replica. `found`: the configured path that a guest has. It
-    /// may lead to another disk, because a restart exchanged two names, or to that of a volume that waits to join.
+    /// Whether a guest has a disk open that holds data of this replica. `found` is the configured path that the guest
+    /// has open. That path may lead to another disk, because a restart exchanged two names, or to that of a volume that
+    /// waits to join.
     fn is_written_to(&self, own: &Superblock, disks: &[PathBuf], found: &Path) -> bool {
         // The superblock's resource id depends on the row, which may have gained volumes since it was written.
         let mut rows = own.row.iter().cloned().chain(self.row.beginnings());
@@ -336,9 +340,9 @@ impl Expected {
         }
     }
 
-    /// Whether the engine would accept another disk at `place` and have everything copied to it. It refuses that by
-    /// itself for a new replica and for the only up-to-date copy, with more to say about them; a volume that waits
-    /// to join gets no data yet.
+    /// Whether the engine would accept another disk at `place` and have everything copied to it. For a new replica and
+    /// for the only up-to-date copy, the engine refuses such a disk itself, with a more specific error. A volume that
+    /// is still being added gets no data yet.
     fn would_be_overwritten(&self, own: &Superblock, place: usize) -> bool {
         place < self.joined(own)
             && own.state != ReplicaState::Blank
@@ -421,7 +425,8 @@ pub(super) fn is_filled(own: &Superblock, disks: &[Disk]) -> bool {
     is_proven && !disks.iter().all(is_zero)
 }
 
-/// Refuses a disk with data, unless these have no signature and are a copy of the replica's.
+/// Refuses a disk that a resync would overwrite although it holds data. Data without a known signature are accepted if
+/// some samples match (`Related`), since the disk is then a copy of the replica's.
 fn check_empty(
     path: &Path,
     (opened, len): (&Path, ByteLen),
