@@ -45,8 +45,6 @@ pub(crate) mod tasks;
 pub(crate) mod times;
 pub(crate) mod workload_handle;
 
-pub(crate) use twinblk_host::files::entries;
-
 /// The lines of a state file after the first one. `None` if that is not `head`, or if the last line is cut off.
 fn lines_after<'a>(head: &str, text: &'a str) -> Option<impl Iterator<Item = &'a str>> {
     let mut lines = text.strip_suffix('\n')?.split('\n');

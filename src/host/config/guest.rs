@@ -7,7 +7,7 @@
 use std::net::IpAddr;
 
 use twinblk_api::Code;
-pub(super) use twinblk_policy::guests::exit::Restart as RestartPolicy;
+use twinblk_policy::guests::exit::Restart;
 
 use super::diagnostic::Findings;
 use super::keys::{GuestConfig, guest as keys};
@@ -105,7 +105,7 @@ pub(super) fn read_guest(mut section: Section<'_>, found: &mut Findings) -> Opti
     let guest = GuestConfig::read(&mut section, found);
     let qemu = read_qemu(&mut section, found);
     if let Some(at) = section.value_span("restart")
-        && guest.restart == RestartPolicy::Always
+        && guest.restart == Restart::Always
         && !guest.start_on_failover
     {
         let message = "a guest with on-failover = \"leave\" is never started automatically";

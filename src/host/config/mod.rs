@@ -74,7 +74,7 @@ pub use schedule::{
     Schedule, VerifySchedule, last_due, next_due, parse_schedule, schedule_text, shortest_interval,
     zone_of,
 };
-pub use service::{Address, Mac, Mount, ServiceConfig, ServiceDefinition, service_of};
+pub use service::{Address, Mac, Mount, ServiceDefinition, service_of};
 use source::Span;
 pub use source::{FileKind, SourceFile, SourceSpan};
 pub use subject::{AttributeKind, CertificateSubject, NbdAllow};

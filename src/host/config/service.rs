@@ -20,12 +20,7 @@ use super::reader::{Section, bad_value, shown};
 use super::source::Located;
 use super::types::NodeConfig;
 
-/// What runs on the host that serves the resource.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(transparent)]
-pub struct ServiceConfig(pub ServiceDefinition);
-
-/// The content of a [`ServiceConfig`]. Each list is in the order of the start.
+/// What runs on the host that serves the resource. Each list is in the order of the start.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceDefinition {
     /// Its filesystems.
@@ -100,11 +95,11 @@ pub(super) fn read_service(
     section.finish(found);
     GuestConfig {
         domain: resource.to_owned(),
-        service: Some(ServiceConfig(ServiceDefinition {
+        service: Some(ServiceDefinition {
             mounts,
             addresses,
             units: units.iter().map(|unit| unit.value.to_owned()).collect(),
-        })),
+        }),
         on_demote,
         after,
         apart_from,
@@ -273,12 +268,7 @@ pub(super) fn check(
 
 /// The service of a resource, if it has one in place of a guest.
 pub fn service_of(resource: &ResourceConfig) -> Option<&ServiceDefinition> {
-    resource
-        .guest
-        .as_ref()?
-        .service
-        .as_ref()
-        .map(|service| &service.0)
+    resource.guest.as_ref()?.service.as_ref()
 }
 
 impl ServiceDefinition {

@@ -11,7 +11,6 @@ use replicator::meta::MetaOptions;
 use replicator::types::{
     BlockCount, ByteLen, NodeId, ReplicationProtocol, ResourceId, VolumeId, VolumeRow,
 };
-pub(super) use twinblk_api::MaxRate as Rate;
 use twinblk_api::text::quoted;
 
 use super::address::NodeAddress;

@@ -15,7 +15,6 @@ use super::exposure::{Cipher, Location, check_stays_encrypted};
 use super::guest::defined::{is_export_of, local_export};
 use super::hosts::Hosts;
 use super::provision::disks_of_volume;
-use super::resource::data_disks;
 use crate::cli::Pool;
 use crate::client;
 use crate::context::{Context, Failure};
@@ -55,7 +54,7 @@ pub(super) fn cipher_of_disk(
     let exports = sources.iter().filter(|own| local_export(own).is_some());
     for resource in &hosts.config.resources {
         if exports.clone().any(|own| is_export_of(own, &resource.name)) {
-            paths.extend(data_disks(resource, hosts.node).cloned());
+            paths.extend(resource.data_disks(hosts.node).cloned());
         }
     }
     let cipher_of = |path: &PathBuf| Cipher::if_seen(disk_encryption::of_disk(path));

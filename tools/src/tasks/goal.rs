@@ -26,7 +26,7 @@ use super::hosts::Hosts;
 use super::provision::known;
 use super::provision::mirrored::{Mirrored, VOLUME_KEY};
 use super::provision::relocation::NodePool;
-use super::resource::{is_in_sync, is_primary};
+use super::resource::is_in_sync;
 use super::{old_disks, protect, resize, snapshot, task, transport};
 use crate::cli::selector::VolumeName;
 use crate::cli::{
@@ -266,7 +266,7 @@ impl Goal<'_> {
                 let mut state_copies = own.guest.iter().flat_map(|guest| &guest.state_copy);
                 is_in_sync(own)
                     && own.without_vote.is_empty()
-                    && state_copies.all(|copy| copy.current || !is_primary(own))
+                    && state_copies.all(|copy| copy.current || !own.is_primary())
             };
             let mut others = status.cluster.other_nodes.iter();
             Ok(status.resources.iter().all(is_whole)

@@ -1,7 +1,7 @@
 //! Small helpers for one resource that many commands share: its status on a node, a wait for a state, and the paths and
 //! the superblock of its replica.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use replicator::meta::Superblock;
 use replicator::types::NodeId;
@@ -16,10 +16,6 @@ pub(super) use crate::client::orders::status_of;
 use crate::client::wait::{Goal, wait};
 use crate::context::{Context, Failure};
 
-pub(super) fn is_primary(status: &ResourceStatus) -> bool {
-    status.is_primary()
-}
-
 pub(super) fn await_goal(context: &Context, selector: Selector, goal: Goal) -> Result<(), Failure> {
     wait(context, &Selected { selector }, goal).map(drop)
 }
@@ -27,14 +23,6 @@ pub(super) fn await_goal(context: &Context, selector: Selector, goal: Goal) -> R
 /// Whether both replicas are connected, and listed as in sync by the view, which the voters have agreed on.
 pub(super) fn is_in_sync(status: &ResourceStatus) -> bool {
     status.in_sync.len() == 2 && status.peers.iter().all(PeerStatus::is_connected)
-}
-
-/// The data disks that `resource` has on `node`, in the order of its volumes.
-pub(super) fn data_disks(
-    resource: &ResourceConfig,
-    node: NodeId,
-) -> impl Iterator<Item = &PathBuf> {
-    resource.data_disks(node)
 }
 
 /// The superblock in the metadata area of `resource` on this `node`, if it is readable and belongs to that replica. It
@@ -53,9 +41,5 @@ pub(super) fn uses_path(resource: &ResourceConfig, node: NodeId, path: &Path) ->
 
 /// The resources of which `node` is Primary.
 pub(super) fn served_on(node: &Status) -> impl Iterator<Item = &ResourceStatus> {
-    node.resources.iter().filter(|own| is_primary(own))
-}
-
-pub(super) fn find<'s>(status: &'s Status, name: &str) -> Option<&'s ResourceStatus> {
-    status.resource(name)
+    node.resources.iter().filter(|own| own.is_primary())
 }

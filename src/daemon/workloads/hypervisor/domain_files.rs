@@ -95,7 +95,7 @@ impl DomainFiles {
 }
 
 fn files_in(dir: &Path, extension: &'static str) -> impl Iterator<Item = PathBuf> {
-    crate::state::entries(dir)
+    twinblk_host::files::entries(dir)
         .filter(move |file| file.extension().is_some_and(|own| own == extension))
 }
 

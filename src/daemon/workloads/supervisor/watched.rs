@@ -156,7 +156,7 @@ impl Watched {
         let hypervisor: Box<dyn Backend> = match (&guest.service, &guest.qemu) {
             (Some(service), _) => Box::new(Service {
                 resource: name.clone(),
-                config: service.0.clone(),
+                config: service.clone(),
                 file: record,
                 socket: matcher.socket().to_owned(),
                 mapper: Arc::clone(&supervisor.mapper),

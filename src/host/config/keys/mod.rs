@@ -44,7 +44,8 @@ use replicator::types::{
     VolumeRow,
 };
 use serde_json::json;
-use twinblk_api::BackupPlan;
+use twinblk_api::{BackupPlan, MaxRate};
+use twinblk_policy::guests::exit::Restart;
 
 pub use self::backup::BackupConfig;
 pub use self::cluster::Config;
@@ -67,7 +68,7 @@ pub use self::verify::VerifyConfig;
 use super::backup::{parse_limit, parse_path};
 use super::canonical::{Entry, Table, Value, text};
 use super::diagnostic::Findings;
-use super::guest::{MigrationConfig, RestartPolicy, parse_options, parse_target};
+use super::guest::{MigrationConfig, parse_options, parse_target};
 use super::layout::{layout_text, parse_layout};
 use super::meta_place::INTERNAL;
 use super::metrics::LISTEN_DEFAULT;
@@ -76,8 +77,8 @@ use super::notify::{parse_address, parse_delay, parse_webhook};
 use super::reader::Section;
 use super::schedule::{Schedule, VerifySchedule, WANTED, parse_schedule, schedule_text};
 use super::service::{
-    Address, Mac, Mount, ServiceConfig, ServiceDefinition, parse_fs_type, parse_interface,
-    parse_ip, parse_mac, parse_mount_options, parse_mount_point,
+    Address, Mac, Mount, ServiceDefinition, parse_fs_type, parse_interface, parse_ip, parse_mac,
+    parse_mount_options, parse_mount_point,
 };
 use super::shape::{
     PINGED_MAX, parse_disk_timeout, parse_granularity, parse_guest_memory, parse_net_timeout,
@@ -190,8 +191,8 @@ tables! {
 
     resync "resync" (), is_live: true; [#[derive(Copy)] struct ResyncConfig {}] {
         /// auto: as fast as possible without disturbing guests; unlimited; or a rate such as 250MiB/s.
-        MAX_RATE "max-rate" in max_rate: Rate = Quantity("a rate such as \"250MiB/s\"", parse_rate, rate_text),
-            default(|| Rate::Auto);
+        MAX_RATE "max-rate" in max_rate: MaxRate = Quantity("a rate such as \"250MiB/s\"", parse_rate, rate_text),
+            default(|| MaxRate::Auto);
         /// Resync and verify slow down when the 99th percentile of guest write latency exceeds this.
         GUEST_LATENCY_TARGET "guest-latency-target" in guest_latency_target: Duration = TIME, default(|| Duration::from_millis(10));
         /// How many resyncs to one node run at a time.
@@ -259,8 +260,8 @@ tables! {
         /// How often a backup first verifies all existing ones; 0s: never.
         VERIFY_EVERY "verify-every" maybe verify_every: Duration = TIME, printed_default(|| BackupPlan::VERIFY_EVERY);
         /// Limit for reading, such as 100MiB/s.
-        MAX_RATE "max-rate" maybe max_rate: Rate = Quantity("a rate such as \"100MiB/s\"", parse_limit, rate_text),
-            printed_default(|| Rate::Unlimited);
+        MAX_RATE "max-rate" maybe max_rate: MaxRate = Quantity("a rate such as \"100MiB/s\"", parse_limit, rate_text),
+            printed_default(|| MaxRate::Unlimited);
         /// Initial size of each thick LVM snapshot, which grows as needed; absent: a fifth of the volume.
         SNAPSHOT_SIZE "snapshot-size" maybe snapshot_size: u64 = BYTE_COUNT;
         /// On disks without snapshots: where the data go that the guest overwrites during a backup.
@@ -413,7 +414,7 @@ tables! {
         /// How it is started and reached without libvirt; `None`: libvirt does both.
         qemu: Option<QemuConfig>,
         /// It is no virtual machine but `[resource.NAME.service]`, and its domain is the name of the resource.
-        service: Option<ServiceConfig>,
+        service: Option<ServiceDefinition>,
         /// How it is migrated live when its resource is moved; `None`: it is stopped, and started on the other host.
         migration: Option<MigrationConfig>,
         /// Domains of the guests that are started before it.
@@ -451,9 +452,9 @@ tables! {
         /// other, it runs only on the host that has the data.
         ALLOW_UNREPLICATED "allow-unreplicated" in allow_unreplicated: Vec<String> = List::Any, default(Vec::new);
         /// always: it is also started again after a shutdown from within or by virsh, and after a preserved panic.
-        RESTART "restart" in restart: RestartPolicy =
-            Words(&[("on-failure", RestartPolicy::OnFailure), ("always", RestartPolicy::Always)]),
-            default(RestartPolicy::default);
+        RESTART "restart" in restart: Restart =
+            Words(&[("on-failure", Restart::OnFailure), ("always", Restart::Always)]),
+            default(Restart::default);
         /// How long it stays frozen without a lease before it is killed; 0s: it is killed at once.
         FREEZE_LIMIT "freeze-limit" in freeze_limit: Duration = TIME, default(|| Duration::from_secs(30 * 86_400));
     }
@@ -540,11 +541,11 @@ fn path_text(path: &impl AsRef<Path>) -> String {
     path.as_ref().display().to_string()
 }
 
-fn rate_text(rate: &Rate) -> String {
+fn rate_text(rate: &MaxRate) -> String {
     match rate {
-        Rate::Auto => "auto".to_owned(),
-        Rate::Unlimited => "unlimited".to_owned(),
-        Rate::BytesPerSecond(rate) => format!("{}/s", size_text(*rate)),
+        MaxRate::Auto => "auto".to_owned(),
+        MaxRate::Unlimited => "unlimited".to_owned(),
+        MaxRate::BytesPerSecond(rate) => format!("{}/s", size_text(*rate)),
     }
 }
 

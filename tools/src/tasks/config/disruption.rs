@@ -9,7 +9,7 @@ use replicator::types::GuestPhase;
 use twinblk_api::text::brief_list;
 use twinblk_api::{Code, ErrorReport, GuestObstacle, GuestStatus, Problem, ResourceStatus, Status};
 
-use crate::tasks::resource::{is_primary, served_on};
+use crate::tasks::resource::served_on;
 
 /// The names of the resources that a restart has disturbed.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -27,7 +27,7 @@ impl Disruption {
             was.in_sync.contains(&before.node)
                 && after
                     .resource(&was.name)
-                    .is_some_and(|now| !is_primary(now))
+                    .is_some_and(|now| !now.is_primary())
         });
         let mut disruption = Self {
             moved: moved.map(|was| was.name.clone()).collect(),
@@ -119,7 +119,7 @@ fn kept_guests<'a>(
 ) -> impl Iterator<Item = (&'a ResourceStatus, &'a ResourceStatus)> {
     served_on(before)
         .filter_map(|was| Some((was, after.resource(&was.name)?)))
-        .filter(|(was, now)| process(was).is_some() && is_primary(now))
+        .filter(|(was, now)| process(was).is_some() && now.is_primary())
 }
 
 /// The process id of the resource's guest, if the guest runs or is paused. `None` in any other phase, such as a

@@ -21,7 +21,6 @@ use crate::tasks::config::guest_rules;
 use crate::tasks::guest::defined::defined_with_export;
 use crate::tasks::hosts::{Hosts, worker_config};
 use crate::tasks::provision::part_report;
-use crate::tasks::resource::is_primary;
 use crate::tasks::task::Task;
 
 /// Updates the configuration if the guest of `resource` was renamed, and does nothing otherwise. Refuses a new guest
@@ -59,7 +58,7 @@ pub(super) fn follow(
         (false, Some(other)) => return renamed(&other),
         (false, None) | (true, Some(_)) => return Ok(()),
         (true, None) if action != Action::Protect => return renamed(new),
-        (true, None) if !is_primary(&status) => {
+        (true, None) if !status.is_primary() => {
             return refuse(ProtectRefusal::NotPrimary(resource.to_owned()));
         }
         (true, None) => {}

@@ -31,7 +31,7 @@ use crate::tasks::guest::{is_blank, socket_of};
 use crate::tasks::hosts::{Hosts, ask};
 use crate::tasks::provision::next_volume;
 use crate::tasks::replica::create_md::failed;
-use crate::tasks::resource::{is_primary, status_of};
+use crate::tasks::resource::status_of;
 
 /// Where disks go if nothing names a better place.
 const IMAGES: &str = "/var/lib/libvirt/images";
@@ -56,7 +56,7 @@ pub(super) fn facts(hosts: &Hosts<'_>, name: &str) -> Result<Facts, ErrorReport>
         Resource {
             name: configured.name.clone(),
             guest: configured.guest.clone(),
-            is_primary: known.is_some_and(is_primary),
+            is_primary: known.is_some_and(|it| it.is_primary()),
             generation: known
                 .and_then(|status| status.data_generation.clone())
                 .unwrap_or_default(),

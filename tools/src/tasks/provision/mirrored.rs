@@ -32,7 +32,7 @@ use crate::context::{Context, Failure};
 use crate::tasks::config::apply;
 use crate::tasks::config::edit::{ConfigFile, Table};
 use crate::tasks::hosts::ask;
-use crate::tasks::resource::{is_primary, status_of};
+use crate::tasks::resource::status_of;
 
 /// The key under which the task's record has the volume's number. It is set just before the files change, so that a
 /// later failure leaves a task to resume.
@@ -374,7 +374,7 @@ fn primary(
     let status_on = |node| status_of(&context.at(node), name).map(|status| (node, status));
     let then = |verb| format!("twinadm {verb} {name}, then run the command again");
     let both = [status_on(a)?, status_on(b)?];
-    let Some((node, status)) = both.into_iter().find(|(_, status)| is_primary(status)) else {
+    let Some((node, status)) = both.into_iter().find(|(_, status)| status.is_primary()) else {
         let report = Code::NoPrimary.error(what, "no node serves it");
         return Err(report.next(then("primary")));
     };

@@ -29,7 +29,6 @@ use crate::tasks::config::guest_rules;
 use crate::tasks::guest::disk::check_name;
 use crate::tasks::hosts::Hosts;
 use crate::tasks::provision::{known, lines_of, quiet_substep_context, request_part};
-use crate::tasks::resource::is_primary;
 use crate::tasks::task::{self, Intent, Task};
 use crate::tasks::{disk_guard, snapshot};
 
@@ -239,7 +238,7 @@ impl<'a> Deletion<'a> {
                     format!("end its clients; to see them: twinadm status {name} -v --node {node}");
                 return Err(Code::StillServed.error(what, why).next(next));
             }
-            if is_primary(status) {
+            if status.is_primary() {
                 steps.push((Step::Demote(node), format!("{node}: stop serving {name}")));
             }
         }
@@ -295,7 +294,7 @@ impl<'a> Deletion<'a> {
             .all(|(_, status)| status.view.is_none() && (status.removed || !status.up))
         {
             Stage::Ended
-        } else if statuses(self.found).any(|(_, status)| is_primary(status)) {
+        } else if statuses(self.found).any(|(_, status)| status.is_primary()) {
             Stage::Served
         } else {
             Stage::Unserved(self.view())

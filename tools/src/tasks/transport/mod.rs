@@ -29,7 +29,6 @@ use crate::tasks::guest::replication::Replication;
 use crate::tasks::guest::vhost_user::{Unfit, is_defined};
 use crate::tasks::guest::{Endpoint, QemuVersions};
 use crate::tasks::hosts::Hosts;
-use crate::tasks::resource::is_primary;
 use crate::tasks::task::{self, Executed, Intent};
 
 enum Action {
@@ -247,7 +246,7 @@ impl Switch<'_> {
     /// Refuses to edit a replicated definition on the Secondary, where the Primary's would replace it.
     fn check_host(&self) -> Result<(), ErrorReport> {
         let (here, name) = (&self.hosts.here, &self.resource.name);
-        if !self.is_replicated() || is_primary(&self.hosts.status_on(here, name)?) {
+        if !self.is_replicated() || self.hosts.status_on(here, name)?.is_primary() {
             return Ok(());
         }
         let what = format!("{} stays as it is", self.domain);

@@ -14,7 +14,7 @@ use twinblk_api::{Code, Problem};
 use twinblk_host::sysfs::place_below;
 
 use crate::state::daemon::Daemon;
-use crate::state::entries;
+use twinblk_host::files::entries;
 
 /// A resource with mapped volumes on this host.
 #[derive(Clone, PartialEq, Eq)]

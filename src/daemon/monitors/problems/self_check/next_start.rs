@@ -19,8 +19,8 @@ use super::host_name::HostName;
 use super::service::Service;
 use crate::preflight::rehearsal::{Setback, rehearse_restart};
 use crate::state::daemon::Daemon;
-use crate::state::entries;
 use twinblk_host::config::{self, Config, Diagnostic, Earlier, RefusedFile, Usable};
+use twinblk_host::files::entries;
 use twinblk_host::identity::files::KEYS_DIR;
 use twinblk_host::voter_store::STORE_FILE;
 

@@ -7,9 +7,9 @@
 use std::fs;
 use std::path::Path;
 
-use crate::state::entries;
 use twinblk_api::text::quoted;
 use twinblk_api::{Code, Problem};
+use twinblk_host::files::entries;
 
 /// The directories of units that survive a reboot (systemd.unit(5)).
 const UNIT_DIRS: [&str; 4] = [

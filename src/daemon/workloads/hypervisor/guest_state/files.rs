@@ -55,7 +55,7 @@ pub(super) fn read(path: &Path, len_max: usize) -> Result<Option<Vec<u8>>, State
 
 /// The readable XML files of a directory: their names without the extension, and their texts.
 pub(super) fn xml_in(directory: PathBuf) -> impl Iterator<Item = (String, String)> {
-    crate::state::entries(&directory).filter_map(|path| {
+    twinblk_host::files::entries(&directory).filter_map(|path| {
         let name = path.file_name()?.to_str()?.strip_suffix(".xml")?.to_owned();
         Some((name, String::from_utf8(read(&path, LEN_MAX).ok()??).ok()?))
     })

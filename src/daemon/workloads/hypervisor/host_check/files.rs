@@ -20,7 +20,7 @@ use nix::sys::statfs::{FUSE_SUPER_MAGIC, TMPFS_MAGIC, statfs};
 use nix::unistd::{Gid, User, getgrouplist};
 
 use super::kernel::text;
-use crate::state::entries;
+use twinblk_host::files::entries;
 use twinblk_host::program;
 use twinblk_host::wait::{Timeout, Wait, detached};
 use twinblk_host::{mounts, overlay};

@@ -13,7 +13,7 @@ use nix::net::if_::{InterfaceFlags, if_nametoindex};
 use nix::sys::sysinfo::sysinfo;
 use twinblk_api::Processor;
 
-use crate::state::entries;
+use twinblk_host::files::entries;
 use twinblk_host::mounts::{self, MountEntry};
 use twinblk_policy::guests::definition::needs::{Need, id_set};
 use twinblk_policy::readiness::guest::{Lack, Supply};

@@ -42,7 +42,7 @@ use crate::tasks::receipt::Receipt;
 use crate::tasks::replica::create_md;
 use crate::tasks::replica::create_md::Forget;
 use crate::tasks::replica::metadata::{DataSummary, data_summary};
-use crate::tasks::resource::{data_disks, is_primary, status_of};
+use crate::tasks::resource::status_of;
 use crate::tasks::task::{self, Intent, Task};
 
 /// Replaces a disk.
@@ -119,7 +119,7 @@ impl<'a> Replacement<'a> {
         let (hosts, name) = (&self.hosts, &self.listed.name);
         let known = status_of(hosts.context, name)?;
         let problems = client::query(hosts.context, rpc::status(Some(name)))?.problems();
-        let listed = data_disks(&self.listed, hosts.node);
+        let listed = self.listed.data_disks(hosts.node);
         let old = self.old.replica.as_ref();
         Ok(is_sound(&known, &problems)
             && disk_paths(&known).map(Path::new).eq(listed)
@@ -174,7 +174,7 @@ impl<'a> Replacement<'a> {
             wanted,
             before: status_of(context, name)?,
         };
-        let steps = plan(is_primary(&switch.before)).map(|step| (step, step.text(name, new)));
+        let steps = plan(switch.before.is_primary()).map(|step| (step, step.text(name, new)));
         task.perform(&steps, |step| {
             let (resource, volume, force) = (name.clone(), None, false);
             let verb = match step {

@@ -23,7 +23,7 @@ use crate::tasks::provision::is_in_pool;
 use crate::tasks::provision::new_replica::{NewReplicaDisks, replica_order_for};
 use crate::tasks::provision::relocation::{NodePool, file_with_paths, first_free};
 use crate::tasks::replica::create_md::Forget;
-use crate::tasks::resource::{is_primary, status_of};
+use crate::tasks::resource::status_of;
 use crate::tasks::task::{self, Intent, Task};
 
 pub(crate) fn replace_disk_in_pool(
@@ -95,7 +95,7 @@ fn replace(
     };
     let (old_paths, disk) = (pool.paths(resource, number), on_node(&paths[0]));
     if context.dry_run {
-        let [release, metadata, take] = plan(is_primary(&known)).map(|step| step.text(name, &disk));
+        let [release, metadata, take] = plan(known.is_primary()).map(|step| step.text(name, &disk));
         let write = format!(
             "{name}: write the new paths into {}, and apply it",
             file.path().display()
@@ -141,7 +141,7 @@ fn check_without_view(hosts: &Hosts<'_>, name: &str, old: &OldReplica) -> Result
         Some(replica) => replica.data_generation.is_none(),
         None => {
             let theirs = hosts.status_on(peer, name)?;
-            is_primary(&theirs) && theirs.disk(0) == Some(DiskState::UpToDate)
+            theirs.is_primary() && theirs.disk(0) == Some(DiskState::UpToDate)
         }
     };
     if may_go {

@@ -21,7 +21,7 @@ use crate::tasks::config::apply::apply_resource;
 use crate::tasks::hosts::Hosts;
 use crate::tasks::provision::relocation::{apply_paths, file_with_paths};
 use crate::tasks::replica::create_md::{self, Forget, KnownContent};
-use crate::tasks::resource::{is_primary, status_of};
+use crate::tasks::resource::status_of;
 
 /// One change-over from the old replica to the new disks.
 pub(super) struct Switch<'a> {
@@ -57,9 +57,9 @@ impl Switch<'_> {
     /// does not change, so there is no wait.
     fn await_removal_from_view(&self) {
         let Hosts { here, peer, .. } = &self.replacement.hosts;
-        let primary = if is_primary(&self.before) { here } else { peer };
+        let primary = if self.before.is_primary() { here } else { peer };
         let ask = || status_of(&self.context().at(primary), &self.wanted.name);
-        let is_listed = |status| is_primary(&status) && status.in_sync.contains(here);
+        let is_listed = |status| status.is_primary() && status.in_sync.contains(here);
         // A timeout is no error: the check that follows asks the peer itself.
         Wait::new(Timeout::Thread).until(|| !ask().is_ok_and(is_listed));
     }
@@ -112,7 +112,7 @@ impl Switch<'_> {
         let up = Verb::Up {
             resource: name.clone(),
         };
-        let may_return = !is_primary(&self.before) && is_current(&self.before) && has_old_paths;
+        let may_return = !self.before.is_primary() && is_current(&self.before) && has_old_paths;
         if !may_return || send_order(self.context(), name, up).is_err() {
             return self.with_unused_replica_advice(refusal);
         }
@@ -128,7 +128,7 @@ impl Switch<'_> {
     /// Adds to an error in which state the resource is now, and how to continue.
     fn with_unused_replica_advice(&self, mut report: ErrorReport) -> ErrorReport {
         let name = &self.wanted.name;
-        let state = if is_primary(&self.before) {
+        let state = if self.before.is_primary() {
             "without its disk"
         } else {
             "down"

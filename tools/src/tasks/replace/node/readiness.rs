@@ -8,7 +8,6 @@ use twinblk_api::{Code, ErrorReport, GuestStateStep, Problem, Status};
 use super::nodes::NodeRoles;
 use super::plan::{Facts, Replica, Stage};
 use crate::context::Failure;
-use crate::tasks::resource::is_primary;
 use twinblk_host::rpc;
 use twinblk_host::wait::{FOREVER, Timeout, Wait};
 
@@ -41,7 +40,7 @@ pub(super) fn prepare_guest(nodes: &NodeRoles<'_>, name: &str) -> Result<(), Fai
         let serves = nodes
             .status(nodes.new)?
             .resource(name)
-            .is_some_and(is_primary);
+            .is_some_and(|it| it.is_primary());
         let describe = rpc::describe_guest(&domain);
         // Have the remaining host send the guest's definition and state, unless the new host is Primary already.
         // Without the setting `replicate-state`, a new host that has a definition of its own keeps it.

@@ -25,7 +25,6 @@ use crate::tasks::exposure::{Location, check_stays_encrypted};
 use crate::tasks::provision::new_replica::replica_order_for;
 use crate::tasks::provision::relocation::{NodePool, apply_paths, first_free};
 use crate::tasks::provision::steps_of;
-use crate::tasks::resource::{data_disks, find};
 
 /// Refuses if the remaining host's files have unapplied edits, which sending them to the new host would put in force.
 pub(super) fn check_files(nodes: &NodeRoles<'_>) -> Result<(), ErrorReport> {
@@ -89,7 +88,9 @@ fn check_encryption(
     let config = context.load_config()?.config;
     let listed = local::resource(&config, name)?;
     let wanted = pool.map_or_else(|| listed.clone(), |pool| pool.gathered(listed, 1));
-    let disks = data_disks(&wanted, nodes.new_id).map(|disk| Location::on(nodes.new, disk));
+    let disks = wanted
+        .data_disks(nodes.new_id)
+        .map(|disk| Location::on(nodes.new, disk));
     Ok(check_stays_encrypted(context, name, Some(cipher), disks)?)
 }
 
@@ -183,7 +184,7 @@ pub(super) fn wait_for_resync(nodes: &NodeRoles<'_>) -> Result<(), ErrorReport> 
     loop {
         let (remaining, new) = (nodes.status(nodes.remaining)?, nodes.status(nodes.new)?);
         let sources = remaining.resources.iter();
-        let pairs = sources.filter_map(|source| Some([source, find(&new, &source.name)?]));
+        let pairs = sources.filter_map(|source| Some([source, new.resource(&source.name)?]));
         let pairs = Vec::from_iter(pairs.filter(|pair| !pair.iter().copied().any(is_stuck)));
         let all = || pairs.iter().flatten().copied();
         let bytes = pairs.iter().map(|[source, _]| progress_of(source));
