@@ -11,7 +11,7 @@ use twinblk_api::ErrorReport;
 use twinblk_host::{disk_encryption, rpc};
 use twinblk_policy::guests::definition::{Inventory, disk_of};
 
-use super::exposure::{Cipher, Location, check_stays_encrypted};
+use super::exposure::{Cipher, Location, check_stays_encrypted, cipher_unknown};
 use super::guest::defined::{is_export_of, local_export};
 use super::hosts::Hosts;
 use super::provision::disks_of_volume;
@@ -76,16 +76,7 @@ fn cipher_in(
     answer: Result<BTreeMap<String, Option<bool>>, ErrorReport>,
     resource: &str,
 ) -> Result<Option<Cipher>, ErrorReport> {
-    let volumes = answer.map_err(|mut report| {
-        report.what = format!(
-            "it is not known whether {resource} is encrypted: {}",
-            report.what
-        );
-        report
-            .next
-            .push("or, if its copy may be in clear text: add --yes-decrypt".to_owned());
-        report
-    })?;
+    let volumes = answer.map_err(|it| cipher_unknown(it, resource))?;
     let mut own =
         (volumes.into_iter()).filter(|(name, _)| name.split('/').next() == Some(resource));
     Ok(own.find_map(|(_, is_encrypted)| Cipher::if_seen(is_encrypted)))

@@ -49,13 +49,13 @@ impl Location {
         Self { node, path }
     }
 
-    /// Whether this location is on dm-crypt. `None` if the kernel does not show that, or the host does not answer.
-    pub(crate) fn is_encrypted(&self, context: &Context) -> Option<bool> {
+    /// Whether this location is on dm-crypt. `None` if the kernel does not show that. Fails if the host does not answer.
+    pub(crate) fn is_encrypted(&self, context: &Context) -> Result<Option<bool>, ErrorReport> {
         let Some(node) = &self.node else {
-            return disk_encryption::of_place(&self.path);
+            return Ok(disk_encryption::of_place(&self.path));
         };
         let request = rpc::place_encryption(&self.path.to_string_lossy());
-        client::send(context, Some(node), request).ok()?
+        Ok(client::send(context, Some(node), request)?)
     }
 }
 
@@ -64,6 +64,17 @@ impl fmt::Display for Location {
         let node = self.node.as_deref().unwrap_or("this host");
         write!(f, "{} on {node}", self.path.display())
     }
+}
+
+/// The refusal to copy `subject`, whose host has failed with `report` when asked whether it is encrypted.
+pub(crate) fn cipher_unknown(mut report: ErrorReport, subject: &str) -> ErrorReport {
+    report.what = format!(
+        "it is not known whether {subject} is encrypted: {}",
+        report.what
+    );
+    let step = "or, if its copy may be in clear text: add --yes-decrypt";
+    report.next.push(step.to_owned());
+    report
 }
 
 /// Why a copy would not be encrypted.
@@ -100,7 +111,8 @@ pub(crate) fn check_stays_encrypted(
     cipher: Option<Cipher>,
     targets: impl IntoIterator<Item = Location>,
 ) -> Result<(), ErrorReport> {
-    let probed = (targets.into_iter()).map(|target| (target.is_encrypted(context), target));
+    let probed =
+        (targets.into_iter()).map(|target| (target.is_encrypted(context).ok().flatten(), target));
     let Some(exposure) = cipher.and_then(|cipher| exposure(cipher, probed)) else {
         return Ok(());
     };

@@ -26,7 +26,7 @@ use crate::client::local;
 use crate::client::wait::Goal;
 use crate::context::{Context, Failure};
 use crate::tasks::advice::amend;
-use crate::tasks::exposure::{Cipher, Location, check_stays_encrypted};
+use crate::tasks::exposure::{Cipher, Location, check_stays_encrypted, cipher_unknown};
 use crate::tasks::replica::create_md::is_device;
 use crate::tasks::task::{self, Intent, Task, described};
 
@@ -54,7 +54,8 @@ fn run(context: &Context, task: &Task, arguments: &cli::Adopt) -> Result<u8, Fai
     let path = &arguments.source.path;
     let progress = progress(found.each_ref().map(Option::as_ref), &source, path)?;
     if !arguments.decrypt.yes_decrypt && !matches!(progress, Progress::Both(_)) {
-        let cipher = Cipher::if_seen(Location::on(&source, path).is_encrypted(context));
+        let is_encrypted = Location::on(&source, path).is_encrypted(context);
+        let cipher = Cipher::if_seen(is_encrypted.map_err(|it| cipher_unknown(it, name))?);
         let copy = disks.iter().filter(|disk| disk.node == peer);
         let copy = copy.map(|disk| Location::on(peer, &disk.path));
         check_stays_encrypted(context, &path.to_string_lossy(), cipher, copy)?;
