@@ -242,6 +242,9 @@ impl<'a> Replacement<'a> {
         let volumes = wanted.volumes.iter();
         for volume in volumes.filter(|volume| is_selected(volume, self.number)) {
             let new = &volume.replica(self.hosts.node).disk;
+            if disk_encryption::of_place(new) == Some(true) {
+                continue;
+            }
             let attached = known.volumes.iter().find(|own| own.volume == volume.id.0);
             let old = attached.and_then(|own| own.disk_path.as_deref().map(Path::new));
             // If the path is unchanged, it leads to the new disk by now, and tells nothing about the old one.
