@@ -107,7 +107,8 @@ fn resource_of(
     find_resource(daemon, name)
 }
 
-/// Calls the command for `verb`. `local` is this node's replica of the resource.
+/// Calls the command for `verb`. `local` is this node's replica of the resource. `shards` reaches the data path
+/// threads, which run the replication. `claims` holds the per-resource locks that keep conflicting commands apart.
 fn run(
     handles: &Dispatcher,
     local: Local<'_>,
@@ -165,6 +166,8 @@ fn run(
         }
         Verb::PauseSync { .. } => pause_resync(local, shards, true, timeout),
         Verb::ResumeSync { .. } => pause_resync(local, shards, false, timeout),
+        // The Primary asks how large the volume could become on this node. With `allows_overwrite` the sender is
+        // instead becoming the first Primary, and this node lets it overwrite the data on its disks.
         Verb::Room {
             size,
             allows_overwrite,
@@ -221,6 +224,9 @@ fn run(
         Verb::GuestState { step, .. } => handles.guest_states().run(resource, &step, asker),
         Verb::Move { to, restart, .. } => {
             let progress = &mut Progress::new(answers);
+            // `restart` means that the guest is shut down and booted on `to`, even if it could be migrated live. It
+            // also skips the refusal of a peer whose copy a verify has found to differ: that is how an operator chooses
+            // that copy.
             if !restart && to == daemon.peer_name() {
                 check_copies_agree(local)?;
             }
@@ -231,6 +237,8 @@ fn run(
             if local.is_dry_run {
                 return plan_move(mover, resource, &to, restart, timeout, progress);
             }
+            // The guest may have been started or stopped outside twinblk. Detect that before choosing `stop`, which
+            // says how the guest leaves this host: by live migration, or by a shutdown.
             mover.notice_start(resource, progress);
             let stop = restart.first_choice(local);
             mover.move_resource(stop, resource, &to, timeout, progress)
@@ -239,6 +247,8 @@ fn run(
             PrePromoteRunner::new(daemon, &handles.pre_promote_calls, quorum, history)
                 .pre_promote(reporter, resource)
         }
+        // The old Primary sends this at the end of the live migration `ticket`, to let the paused guest run here.
+        // `view` is the number of the cluster's decision that makes this node the Primary.
         Verb::ReleaseGuest { ticket, view, .. } => release_guest(local, ticket, ViewNumber(view)),
         _ => Err(misrouted()),
     }

@@ -6,6 +6,8 @@
 //!
 //! Invariant: the next deadline of a resource may change whenever [`Resources::get_mut`] returns it. So it counts as
 //! *stirred* (dirty) until [`Resources::settle`] has recomputed that deadline at the end of the turn.
+//!
+//! R5 is a safety rule in docs/dev/rules.md: the peer takes nothing over until a lease that it has granted has ended.
 
 pub(super) mod engine;
 mod lease;
@@ -43,8 +45,9 @@ pub(super) struct Resources {
     /// Value of [`ShardSetup::lease_changes`] when the leases were last checked; `None`: check them in any case,
     /// since a resource was added or activated.
     leases_seen: Option<u64>,
-    /// How all resources of the daemon use the network link. An engine reads this and adds its own use when it is
-    /// stirred, and when it is settled.
+    /// How much and how recently all resources of the daemon have used the network link to the peer. An engine keeps
+    /// fewer large writes in flight while others need the link, so that their small writes are not delayed. It reads
+    /// this sum and adds its own use when it is stirred, and when it is settled.
     link_use: Arc<SharedLinkUse>,
 }
 
@@ -193,8 +196,9 @@ impl Resources {
         }
     }
 
-    /// Makes an engine check its lease against the time. Not a tick: that would end the session of a peer whose last
-    /// messages have not been read yet.
+    /// Makes an engine compare its lease with the clock after this thread has stalled, by giving it the same lease
+    /// again. `Input::Tick` would also make it check its timeouts, and so end the session of a peer whose last messages
+    /// have merely not been read yet.
     pub(super) fn recheck_lease(&mut self, key: Key) {
         if let Some(resource) = self.get(key) {
             let until = resource.lease().in_force();
@@ -209,8 +213,9 @@ impl Resources {
             .sum()
     }
 
-    /// Like [`Self::suspended_bytes`], but 0 if this resource holds no suspended writes itself: the memory limit for
-    /// such writes must not stop the clients of other resources.
+    /// The suspended bytes that count against the clients of the resource `key`: those of the whole shard, including
+    /// its own. Returns 0 if it holds no suspended writes itself, since the memory limit for such writes must not stop
+    /// the clients of resources that are not suspended.
     pub(super) fn suspended_bytes_beside(&self, key: Key) -> usize {
         match self.get(key).map_or(0, |it| it.engine().suspended_bytes()) {
             0 => 0,

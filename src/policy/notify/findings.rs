@@ -8,6 +8,21 @@
 //!
 //! The cluster has two hosts, A and B, and an arbitrator that only votes. A node is *silent* if this node does not hear
 //! it.
+//!
+//! The *allowed downtime* is the setting `[notify] downtime`, 15 minutes by default. The hosts exchange their findings,
+//! and only one of them reports a topic that both have found.
+//!
+//! The less obvious problem codes mean:
+//!
+//! - `PeerAway`: the peer is not connected. `LocalDiskAway`, `PeerDiskAway`: that replica is not up to date.
+//! - `Flapping`: the connection breaks repeatedly. `LinkStalled`: it connects, but data do not get through.
+//! - `PathAway`: one of several network paths to the peer is down.
+//! - `LeftBehind`: the peer could not keep up with the writes. `StandsStill`: a resync makes no progress.
+//! - `FileMissing`: no configuration file defines a resource that was up.
+//! - `EqualityAssumed`: the replicas were declared equal by `--assume-clean`, and have not been compared yet.
+//! - `BeingReplaced`: a rollback or restore has not ended.
+//! - `OldKeysAccepted`: a rotation of the cluster's keys has not ended.
+//! - `GuestStateStale`: the Secondary lacks a guest's present definition, UEFI variables or TPM state.
 
 use std::collections::BTreeMap;
 
@@ -131,12 +146,14 @@ fn topic_of(problem: &Problem) -> Topic {
             | Code::SyncPaused
             | Code::FileMissing
     );
+    // The first matching arm wins: a critical problem of replication makes the resource unavailable, not degraded.
     match problem.resource.clone() {
         // The volume may be available again, while its clients still need a repair.
         name if problem.is(Code::ClientErrors) => Topic::Problem(problem.id.into(), name),
         Some(name) if problem.severity == Severity::Critical => Topic::Unavailable(name),
         Some(name) if is_of_replica => Topic::Degraded(name),
-        // One topic, so that only one host reports a node that cannot notify.
+        // The node that cannot notify finds `NotificationFailed` itself. The same topic is used here, so that the hosts
+        // recognise it as one incident, and only one of them reports it.
         _ if problem.is(Code::OtherNodeCannotNotify) => {
             Topic::Problem(Code::NotificationFailed.code().to_owned(), None)
         }
@@ -153,6 +170,8 @@ fn urgency_of(problem: &Problem, is_alone: bool, task: Option<&TaskKind>) -> Opt
     if matches!(code, Code::Unknown(_)) {
         return Some(Urgency::Fault);
     }
+    // The order of the arms matters. Those above the test for `Critical` apply whatever the severity. Below it, a
+    // running task makes every remaining problem `Planned`, even one that would otherwise be a symptom or a fault.
     Some(match code {
         // An operator has chosen these.
         Code::Standby | Code::Maintenance | Code::AutomationFrozen | Code::EqualityAssumed => {

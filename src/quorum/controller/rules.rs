@@ -8,6 +8,11 @@
 //! refusal to grant leases for an old view. A node is *activated* when it gains the right to serve. To *drain* is to
 //! write to disk everything acknowledged to the old Primary. Under protocol A, writes are acknowledged before the peer
 //! has them.
+//!
+//! The *voters* are the two hosts and the arbitrator. Each keeps its votes and its seal in a *voter store* on its root
+//! disk, and a view names the voters by the random ids of their stores. A node that has lost its store gets a new one
+//! with another id, and has no vote until one view has *dismissed* the old id and the next has added the new one. A
+//! *beacon* is the Primary's periodic message; the peer grants a lease by acknowledging it.
 
 /// Which safety rules are in force. Production uses [`Rules::ALL`], a constant; nothing reads it from outside.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -22,11 +27,12 @@ pub struct Rules {
     pub boot_wait: bool,
     /// R4: while an Add is undecided, the peer is treated as in sync.
     pub strict_add: bool,
-    /// R4: if the outcome of an Add is unknown, a committed view ends the Add before the peer stops counting.
+    /// R4: if the outcome of an Add is unknown, the Primary goes on waiting for the peer's acknowledgements until it
+    /// has committed a view without the peer. Until then, the voters may have recorded the peer as in sync.
     pub end_undecided_add: bool,
     /// R8: only a view that the node committed itself activates it; after a restart it is inactive.
     pub own_commit: bool,
-    /// Promise 3: only a replica in `in_sync` is promoted.
+    /// Only a replica in `in_sync` is promoted. This is promise 3 in rules.md: a stale replica never serves.
     pub in_sync: bool,
     /// R1: a voter refuses ballots below the one it promised.
     pub ballots: bool,
@@ -41,8 +47,8 @@ pub struct Rules {
     /// R11: only a peer with a vote can grant a lease: a peer that lost its voter store, and with it its seal, must not
     /// keep an old Primary alive.
     pub known_granters: bool,
-    /// R11: a node without a vote takes nothing over. Its seal would be only in the new voter store, and forgotten
-    /// if the old store, which the peer knows, came back.
+    /// R11: a node without a vote takes nothing over. It would write its seal to a replacement voter store. If the
+    /// original store, which the view still names, came back, the node would have its vote again but not the seal.
     pub voting_successor: bool,
     /// R11: both other voters must dismiss a lost voter before a new one gets its vote.
     pub dismissed_first: bool,
@@ -67,7 +73,8 @@ pub struct Rules {
     pub keep_peer: bool,
     /// R10: a replica that is recorded as failed is not promoted, whatever the view says.
     pub own_record: bool,
-    /// R23: the failure of a replica is recorded in the voter store, too.
+    /// R23: the failure of a replica is recorded in two places: in its metadata, and in the voter store, since the
+    /// failed disk may be unable to store the metadata.
     pub mark_twice: bool,
     /// R20: a Primary hands over only when everything is on both disks.
     pub quiesce: bool,

@@ -14,6 +14,10 @@
 //! The *voter store* is this node's quorum state, a file on the host's root disk. A *session* is one replication
 //! connection to the peer; it begins with a *hello* from each side. An *activation* is a node's right to serve guests,
 //! from a view that it has committed until it steps down or restarts. A *mark* is a dirty bit in the bitmap.
+//!
+//! A *view* is the cluster's numbered, majority-agreed record of the Primary and the in-sync replicas. R14 is a safety
+//! rule in docs/dev/rules.md: nothing new begins while an operation of an earlier session or activation may still reach
+//! the disk.
 
 pub(super) mod attach;
 pub(super) mod device_identity;
@@ -56,7 +60,8 @@ pub(crate) struct LocalDisk {
     /// The block checksums; `None` if they are not enabled. They stay after a detach until the next attach, since
     /// operations under way still use them.
     integrity: Option<Box<Integrity>>,
-    /// The result of comparing the disks of the next attach with the sample sectors in their metadata.
+    /// Whether the disks still match the checksums of a few *sample* sectors in their metadata, which reveals a swapped
+    /// or restored disk. The executor compares them before an attach, and that attach takes the result from here.
     evidence: Option<Evidence>,
     /// Keeps those sample sectors up to date. Like `integrity`, it stays until the next attach. `None`: no `evidence`
     /// was given.
@@ -64,11 +69,14 @@ pub(crate) struct LocalDisk {
     /// The replica whose disk may have lost its cache, until it is attached again. The metadata and the voter store may
     /// both have been unable to record that yet.
     lost_cache: Option<(ReplicaId, CacheLoss)>,
-    /// Whether a replica counts as failed, as the voter store was last told. It may not have recorded that yet.
+    /// The id of a replica, and whether this process last told the voter store that it has failed (`true`) or is
+    /// usable. The store may not have recorded that yet, so an attach prefers this to the stored value. `None`: the
+    /// stored value applies.
     marked_failed: Option<(ReplicaId, bool)>,
     /// Whether the disk that failed last still has every acknowledged write.
     failure: Failure,
-    /// Marked blocks may be equal: the next resync compares digests first.
+    /// The marks may cover blocks that are equal on both replicas, as after a crash, when whole extents of the activity
+    /// log are marked. The next resync then compares digests before it copies.
     coarse: bool,
     /// The final flush of a detach was submitted, and the detach has not ended yet.
     detach_flushing: bool,
@@ -165,8 +173,9 @@ impl LocalDisk {
         assert!(self.attaching.is_none() || self.state == AttachState::Attaching);
     }
 
-    /// Forgets the counters, and the keys of operations if `is_idle` and none is under way. Returns whether it has done
-    /// both.
+    /// Resets history on which no decision depends, so that the test that explores all orders of events recognises
+    /// equal states. It resets the counters and, if the engine `is_idle` and no operation is under way, the allocation
+    /// of operation keys. Returns whether it has done both.
     #[cfg(test)]
     pub(crate) fn forget_past(&mut self, is_idle: bool) -> bool {
         self.counters = Counters::default();

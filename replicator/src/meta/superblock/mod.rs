@@ -7,8 +7,15 @@
 //! Terms in the fields: a *view* is the cluster's numbered, majority-agreed record of which node is Primary and which
 //! replicas are `in_sync`; the *register* is the consensus on it, and an *Add* the change of view that puts a resynced
 //! replica back. The *row* lays the resource's volumes end to end, in *segments*. A *mark* is a set bit of the dirty
-//! bitmap. A *lineage*, or data generation, is a random id that changes when the history of the data forks. R10 and
-//! similar numbers refer to docs/dev/rules.md.
+//! bitmap. A *lineage*, or data generation, is an id that changes when the history of the data forks. It is random if
+//! it comes from a view; a replica that diverges by itself derives one from its own id. A replica is *new* if it was
+//! never served or synced: its state is `Blank`, or `Failed` with `failed_new`. R10 and similar numbers refer to
+//! docs/dev/rules.md.
+//!
+//! *Samples* are checksums of a few sectors, by which an attach recognises a disk. `Sampling` says how they apply: the
+//! disk must match them (`Kept`), any content is accepted (`Waived`), or any content is accepted unless all data are
+//! gone (`Stale`). That state is stored in *autoclear* feature bits. As in qcow2, they are cleared when a version that
+//! does not know them writes the superblock, since such a version does not update the samples.
 
 mod autoclear;
 mod devices;
@@ -122,8 +129,9 @@ pub struct Superblock {
     /// The view from which on this replica is in sync, recorded before the Add is accepted (R19). It counts
     /// only if the register agrees.
     pub in_sync_from: Option<ViewNumber>,
-    /// The newest view in which this replica was served and was the only one that counted. `None` once a peer may have
-    /// been added since, or if that is not known.
+    /// The newest view in which this replica was served and was the only one in `in_sync`. It may then hold writes that
+    /// the peer lacks, so a later view that leaves it out reveals a split brain. `None` once an Add of the peer or a
+    /// resync of this replica has begun, or if no such view is known.
     pub only_copy_in: Option<ViewNumber>,
     /// Attached, and possibly with unflushed writes. Found at attach, it means a crash.
     pub open: bool,

@@ -5,6 +5,15 @@
 //!
 //! Invariant: another node can have disks created or extended here, but these requests give it no existing data, and no
 //! file of its choice. That does not confine a data node: with `apply` it can replace this node's configuration.
+//!
+//! This file checks only the kind of order and the form of its paths. The `twinadm` process protects existing data: it
+//! refuses a disk that belongs to another resource and, unless it is adopting it, one that exists and is not all
+//! zeroes. (Of a logical volume that is still marked as newly created by twinblk, it reads only the ends.) An order's
+//! `DiskOrigin` says what it expects:
+//!
+//! - `New`: the disk is to be created. It may exist only if an interrupted order has left it.
+//! - `Named`: an operator has named the disk, which may exist already if it is blank.
+//! - `Data`: the disk holds the data that `adopt` will serve and copy to the peer. Another node may not order this.
 
 use std::io;
 
@@ -71,6 +80,8 @@ pub(crate) fn make_node_part(
         "{step}, requested by {}",
         describe_asker(daemon, asker)
     );
+    // The controller is this node's part of the failover protocol. Here `why` is no error, but the controller's account
+    // of the resource, as for `twinadm why`. It is `None` if the controller knows no resource of this name.
     let why = match ask_controller(daemon, quorum, ResourceId::of_name(&order.resource)) {
         Ok(why) => why,
         Err(report) => return answers.send(&Reply::Error(report)),
@@ -122,6 +133,8 @@ fn check_disk_order(daemon: &Daemon, order: &DiskOrder, asker: Asker) -> Result<
     if asker.relayed_by.is_none() || daemon.config().is_loopback() {
         return Ok(());
     }
+    // Only `create` names paths that are written. `extend` names a volume by its number in this node's configuration,
+    // and the logical volumes in `existing` are only looked up.
     for disk in &order.create {
         check_path(&disk.path).map_err(|why| {
             let what = format!("a command from another node may not use {}", disk.path);

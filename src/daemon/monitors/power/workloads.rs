@@ -3,6 +3,9 @@
 //! A workload is a guest or a service, and its rank is its position in the start order. The cluster stop monitor calls
 //! `advance` repeatedly. Each call asks the workloads whose rank is due to shut down, and kills them once the stop's
 //! kill time has come. A `GuestStopped` is such a request: it keeps the workload off until it is dropped.
+//!
+//! A service is configured as a `GuestConfig` too, so the same requests stop it. The `board` is the state that the
+//! daemon's threads share, including what the peer has reported about its workloads.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -44,6 +47,7 @@ impl Shutdowns {
     pub(super) fn advance(&mut self, daemon: &Daemon, stop: &ClusterStop) -> bool {
         let (all, now) = (daemon.resources().all(), clock::now());
         let ranked = ranked(&all);
+        // `is_on` says whether a workload may be running on either host, since the order of ranks spans both.
         let states: Vec<_> = daemon.read(|board| {
             ranked
                 .iter()
@@ -54,9 +58,11 @@ impl Shutdowns {
         let mut are_off = true;
         for (rank, resource, guest) in ranked {
             let id = resource.id();
+            // `may_run_here` looks only at this host, which stops only its own workloads.
             let is_on = daemon.read(|board| may_run_here(board, resource));
-            // Note each kill, even one that `on-demote = "destroy"` asks for: the administrator needs to know which
-            // guests will recover as from a crash.
+            // `kill()` kills nothing: it returns why the workload was killed, if it was. Note each kill, even one that
+            // `on-demote = "destroy"` asks for: the administrator needs to know which guests will recover as from a
+            // crash.
             let request = self.requests.get(&id);
             if request.is_some_and(|request| request.asked.kill().is_some()) {
                 self.killed.insert(guest.domain.clone());

@@ -4,6 +4,19 @@
 //! session pauses when the shared buffer budget has no room for a request; the client is then *starved*, and is pumped
 //! again later. Large write payloads without TLS are received directly into their buffer. With TLS, *inside* means the
 //! decrypted bytes.
+//!
+//! This file uses these parts of a client's state:
+//!
+//! - `is_deaf`: the client no longer receives. Its replies are dropped, so its session must not pause for unsent ones.
+//! - `is_attach_deferred`: it has chosen a volume, but first moves to another thread or waits for earlier clients. It
+//!   is not pumped meanwhile.
+//! - `arrival`: the progress of a partly received write payload, which reveals a stalled client that holds memory.
+//! - `was_full` (the last receive may have left bytes in the socket) and `receives_since` (the turn of the event loop
+//!   in which the pending receive began) tell whether it may have unread requests. A newer client of the same resource
+//!   waits for those, so that old writes cannot overwrite its own.
+//!
+//! `note_stage` records in the table of clients whether a client is now attached, leaving or closed, for example.
+//! `mark_dirty` has its queued output sent at the end of the turn, and has nothing to do with the dirty bitmap.
 
 use nbd_frontend::{DirectReceive, Pause, Phase};
 use replicator::io::{Completion, Op};
@@ -80,6 +93,7 @@ impl Sessions {
     pub(crate) fn pump(&mut self, cx: &mut Context<'_>, key: Key) {
         // A client that a newer one has overtaken is not read until it proves to be alive, and is dropped if it has
         // disconnected: its old writes could overwrite newer data.
+        // `renew_refusals` makes a session that is in its handshake refuse the exports that are no longer available.
         match self.clients.get_mut(key).map(|it| it.reading(cx.io, key)) {
             Some(Reading::Allowed) => self.renew_refusals(cx, key),
             Some(Reading::CutOff) => return self.cut_off(cx, key),
@@ -121,6 +135,7 @@ impl Sessions {
         let phase = client.session.phase();
         let starved = client.session.pause() == Some(Pause::Pool);
         if !starved {
+            // The client no longer waits for a buffer that the budget has denied it.
             client.account.forget_denial();
         }
         let receive = all_taken && client.session.can_receive();
@@ -171,6 +186,8 @@ impl Sessions {
             Some(direct) => {
                 client.incoming = Incoming::Direct { buffer };
                 let (buf, start) = direct.into_parts();
+                // Progress shows only when a receive completes. Without the cap, a large payload that arrives slowly
+                // would look stalled.
                 let end = buf.len().min(start + PAYLOAD_STEP);
                 Op::Recv {
                     socket,

@@ -4,6 +4,22 @@
 //! `twinadm dump-md` shows a replica's on-disk metadata: the copies of its superblock, its activity log and its dirty
 //! bitmap. `show-gi` shows what decides which replica is newest. There the *claim* is what the replica would tell its
 //! peer when they connect, and a *view* is the cluster's numbered record of the Primary and the in-sync replicas.
+//!
+//! The values come from the types in `tasks/replica/metadata/report.rs` and `generations.rs`, and
+//! docs/dev/on-disk-format.md describes the stored fields. These keys are the least obvious:
+//!
+//! - `ours`: the metadata belong to the configured resource, volume and node.
+//! - `in-sync-since`: the first view that listed the replica as in sync.
+//! - `in-sync-from`: the view from which a finished resync counts, provided that the cluster has committed that view.
+//! - `bitmap-base`: the replica from which the bitmap records the differences. `zeroes` means that none is recorded:
+//!   the base is then an all-zero disk with `zero-proven:yes`, and otherwise every block counts as different.
+//!   A new replica whose disk has data shows its own id here, or a digest of the data after `--assume-clean`.
+//! - `put-back`: the metadata are older than the node's record of them, as after a restore from a backup.
+//! - `unwritten` counts the bitmap pages that were never written, and `missing` those beyond the end of the area.
+//! - `unwritten-bits-set`: the unwritten pages count as all dirty, not as clean.
+//! - `marked-on-disk` counts the dirty bits as stored, and `marked` the blocks that count as dirty after recovery.
+//! - `lost-volatile`: completed but unflushed writes may be missing, as after a power cut. `depends` means that the
+//!   replica was not closed, and that the id of the present boot is unknown.
 
 use super::generations::Generations;
 use crate::tasks::replica::metadata::report::{

@@ -52,6 +52,7 @@ impl Endpoint {
         }
         let socket = served_vhost_socket(resource, &absolute(&context.run_dir), volume);
         socket.map(Self::VhostUser).ok_or_else(|| {
+            // The socket of a resource `web.1` would collide with that of volume 1 of `web`.
             let why = "its name ends with a dot and a number, or makes the socket's path too long";
             unfit(&format!("{name} is not served over vhost-user"), why)
                 .next("keep NBD for its guest")
@@ -115,6 +116,10 @@ impl Endpoint {
     }
 
     /// The `<disk>` element of a new disk with the name `target` in the guest, such as `vda` or `sda`.
+    ///
+    /// It has the default cache mode, write-back, whose vhost-user socket has no suffix; a caller that wants another
+    /// mode edits the XML. Over NBD, `EXPORT_TUNING` bypasses the host's page cache, passes discards on, and makes an
+    /// I/O error pause the guest.
     pub(crate) fn disk(&self, target: &str) -> String {
         let bus = match target.starts_with("sd") {
             true => "scsi",
@@ -135,8 +140,10 @@ impl Endpoint {
 
     /// The options with which `virt-install` creates a disk on this endpoint, quoted for a shell.
     ///
-    /// libvirt has no cache attribute for a vhost-user disk. So the daemon serves each volume on several sockets, one
-    /// for each kind of virtual device ([`SocketKind`]), and a suffix of the socket's path selects the `cache` mode.
+    /// libvirt has no attribute for the cache mode or the request size of a vhost-user disk. So the daemon serves each
+    /// volume on four sockets, and a suffix of the path selects the kind of virtual device ([`SocketKind`]): write-back
+    /// or write-through (`cache`), with ordinary or small requests (`is_short`). Small requests are for a disk whose
+    /// queue was shortened to reduce latency, which these options do not do.
     pub(crate) fn virt_install(&self, cache: CacheMode) -> String {
         let (Self::Nbd { socket, .. } | Self::VhostUser(socket)) = self;
         // virt-install splits at commas, and takes quotes and backslashes like a shell.

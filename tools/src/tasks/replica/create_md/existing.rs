@@ -2,6 +2,10 @@
 //!
 //! Nothing is written, and no lock is kept, so the replica may be attached. Metadata that the command would have made
 //! differently are refused, since they may be left over from earlier disks.
+//!
+//! A resource was *served* if it has ever had a Primary. Unused metadata are *protected* if `create-md` found data on
+//! the disks: no resync overwrites those until an operator has decided whose data count. `--yes-overwrite` lists the
+//! paths of the disks whose data the operator gives up. `wanted.place` is the path and offset of the metadata area.
 
 use replicator::meta::{ReplicaState, Superblock};
 use replicator::types::DiskState;
@@ -80,6 +84,7 @@ fn check_disks(
     typed: &cli::CreateMd,
     found: &Superblock,
 ) -> Result<(), ErrorReport> {
+    // This `place` is the position of the disk's volume in the resource, by which the superblock lists its devices.
     for (place, disk) in wanted.disks() {
         let recorded = found.devices.get(place);
         if recorded.is_some_and(|recorded| disk_identity::at(disk).is_other_than(recorded)) {
@@ -119,6 +124,8 @@ fn check_blank(
         let [made_for, listed] = [made_for, listed].map(size);
         format!("it was made for {made_for}, but the resource's file says {listed}")
     } else if found.is_protected() && !typed.yes_overwrite.is_empty() && was_served() {
+        // For a resource that was served, this command would have let the peer's data overwrite the disks. For a new
+        // resource it would have protected them too, since `--yes-overwrite` then needs `--force` as well.
         "it was made to protect the data that --yes-overwrite gives up".to_owned()
     } else {
         return Ok(());
