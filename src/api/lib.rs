@@ -46,6 +46,7 @@ mod replace;
 mod reply;
 mod report;
 mod request;
+mod restart_policy;
 #[doc(hidden)]
 pub mod samples;
 mod snapshot;
@@ -109,6 +110,7 @@ pub use reply::{
 };
 pub use report::{ErrorCause, ErrorReport, exit};
 pub use request::{DRILL_DELAY, MaxRate, Request, TunnelStream, drill_time_is_sane};
+pub use restart_policy::RestartPolicy;
 pub use snapshot::{
     Consistency, ContentCheck, ContentOrigin, NewSnapshot, Replacement, SNAPSHOT_NAME_LEN_MAX,
     SnapshotHosts, SnapshotInfo, SnapshotKind, SnapshotReport, SnapshotState, SnapshotStep,

@@ -6,8 +6,7 @@
 
 use std::net::IpAddr;
 
-use twinblk_api::Code;
-use twinblk_policy::guests::exit::Restart;
+use twinblk_api::{Code, RestartPolicy};
 
 use super::diagnostic::Findings;
 use super::keys::{GuestConfig, guest as keys};
@@ -105,7 +104,7 @@ pub(super) fn read_guest(mut section: Section<'_>, found: &mut Findings) -> Opti
     let guest = GuestConfig::read(&mut section, found);
     let qemu = read_qemu(&mut section, found);
     if let Some(at) = section.value_span("restart")
-        && guest.restart == Restart::Always
+        && guest.restart == RestartPolicy::Always
         && !guest.start_on_failover
     {
         let message = "a guest with on-failover = \"leave\" is never started automatically";

@@ -4,8 +4,7 @@
 //! problem lasts, so the only trace is the [`Exit`], which goes into `history` and into a notification.
 //!
 //! A *lease* is the peer's promise not to take over for a short time, without which a guest must not run. `on-demote`
-//! is the configured list of steps by which a guest is stopped. The file also has [`Restart`], the setting that says
-//! after which exits a guest is started again.
+//! is the configured list of steps by which a guest is stopped.
 
 use serde::{Deserialize, Serialize};
 
@@ -59,16 +58,6 @@ pub enum Kill {
     Lossy,
     /// It was the target of a live migration that was given up.
     Abandoned,
-}
-
-/// After which exits twinblk starts a guest again: the key `restart`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Restart {
-    /// After a crash of its process, and after a kill by twinblk.
-    #[default]
-    OnFailure,
-    /// Also after a shutdown that no command of twinblk asked for, and after a panic that the hypervisor preserves.
-    Always,
 }
 
 impl Exit {

@@ -47,9 +47,10 @@ mod stopping;
 use core::time::Duration;
 
 use replicator::types::Instant;
+use twinblk_api::RestartPolicy;
 
 use super::condition::{self, Condition, DomainStatus, Transfer, Treatment, treatment};
-use super::exit::{Kill, Restart};
+use super::exit::Kill;
 use super::facts::{
     ActivationFacts, Arrival, DomainState, Ended, Fault, Fence, GuestAction, Hold, KillReason,
     OrderId, PauseReason, PrimaryChange, ProcessId, ResourceRole, Seen, State, Stop, StopStep,
@@ -119,7 +120,7 @@ struct Conditions {
     probed: Option<Condition>,
     /// A command waits for a probe that is newer than this order.
     probe_after: Option<OrderId>,
-    restart: Restart,
+    restart: RestartPolicy,
     /// A cluster stop has reached the time at which it kills.
     is_cluster_stop_overdue: bool,
     /// The hypervisor leaves a guest that has panicked as it is.

@@ -44,8 +44,7 @@ use replicator::types::{
     VolumeRow,
 };
 use serde_json::json;
-use twinblk_api::{BackupPlan, MaxRate};
-use twinblk_policy::guests::exit::Restart;
+use twinblk_api::{BackupPlan, MaxRate, RestartPolicy};
 
 pub use self::backup::BackupConfig;
 pub use self::cluster::Config;
@@ -452,9 +451,9 @@ tables! {
         /// other, it runs only on the host that has the data.
         ALLOW_UNREPLICATED "allow-unreplicated" in allow_unreplicated: Vec<String> = List::Any, default(Vec::new);
         /// always: it is also started again after a shutdown from within or by virsh, and after a preserved panic.
-        RESTART "restart" in restart: Restart =
-            Words(&[("on-failure", Restart::OnFailure), ("always", Restart::Always)]),
-            default(Restart::default);
+        RESTART "restart" in restart: RestartPolicy =
+            Words(&[("on-failure", RestartPolicy::OnFailure), ("always", RestartPolicy::Always)]),
+            default(RestartPolicy::default);
         /// How long it stays frozen without a lease before it is killed; 0s: it is killed at once.
         FREEZE_LIMIT "freeze-limit" in freeze_limit: Duration = TIME, default(|| Duration::from_secs(30 * 86_400));
     }

@@ -39,7 +39,7 @@ fn restart_is_dumped_with_its_guest_and_adjusted_with_its_resource() {
     let (old, new) = (&usual, &always);
     assert_eq!(old.differences(new).len(), 1);
     let (old, new) = (&old.resources[0], &new.resources[0]);
-    assert_eq!(new.guest.as_ref().unwrap().restart, Restart::Always);
+    assert_eq!(new.guest.as_ref().unwrap().restart, RestartPolicy::Always);
     assert_eq!(old.with_live_values_of(new), None, "all of it is live");
 }
 

@@ -11,11 +11,13 @@
 //! The *guardian* is a separate process that kills the guest if this node is cut off. A *hold* keeps a guest off on
 //! purpose, as after `twinadm stop`. A *foreign* process was started by somebody else while this node was not Primary.
 
+use twinblk_api::RestartPolicy;
+
 use super::Guest;
 use super::exits::{Alive, ExitMemo};
 use super::process::Process;
 use crate::guests::condition::Condition;
-use crate::guests::exit::{Exit, Kill, Restart};
+use crate::guests::exit::{Exit, Kill};
 use crate::guests::facts::{DomainState, Hold, KillReason, ProcessId, State, Stop, StopStep};
 
 impl Guest {
@@ -30,7 +32,7 @@ impl Guest {
     }
 
     /// Sets after which exits the guest is started again. Takes effect with the next [`Guest::handle_role`].
-    pub fn set_restart(&mut self, restart: Restart) {
+    pub fn set_restart(&mut self, restart: RestartPolicy) {
         self.conditions.restart = restart;
     }
 
@@ -151,7 +153,7 @@ pub(super) fn must_restart(guest: &Guest) -> bool {
     let conditions = &guest.conditions;
     let is_not_kept_off = conditions.hold == Hold::None && guest.stopping.stop() == Stop::No;
     let is_automatic = !conditions.automation_frozen && !conditions.standby;
-    conditions.restart == Restart::Always
+    conditions.restart == RestartPolicy::Always
         && guest.exits.unacknowledged().is_some()
         && guest.settings.starts
         && guest.authority.is_primary()

@@ -12,10 +12,11 @@
 
 use core::time::Duration;
 
+use twinblk_api::RestartPolicy;
+
 use super::process::{Demand, Process};
 use super::{Guest, GuestSettings};
 use crate::guests::condition::{Action, Condition, Treatment, treatment};
-use crate::guests::exit::Restart;
 use crate::guests::{Hold, Stop};
 
 impl Guest {
@@ -32,7 +33,8 @@ impl Guest {
     pub fn set_hold(&mut self, hold: Hold) {
         // The stored record that the guest was switched off is cleared only a moment after somebody has started it
         // again, so a running guest overrides it.
-        let is_overridden = self.process.is_some() || self.conditions.restart == Restart::Always;
+        let is_overridden =
+            self.process.is_some() || self.conditions.restart == RestartPolicy::Always;
         self.conditions.hold = match hold {
             Hold::SwitchedOff if is_overridden => Hold::None,
             hold => hold,

@@ -18,11 +18,12 @@
 use core::time::Duration;
 
 use replicator::types::Instant;
+use twinblk_api::RestartPolicy;
 
 use super::process::Process;
 use super::{Guest, Memo};
 use crate::guests::condition::Condition;
-use crate::guests::exit::{Exit, Restart};
+use crate::guests::exit::Exit;
 use crate::guests::facts::{Blocked, Fault, Hold, OrderId, PauseReason, ProcessId, State, Stop};
 
 /// A guest that should run and has not for this long is reported as a problem: the pause for a backup, or a slow
@@ -277,7 +278,7 @@ impl Guest {
             && is_meant
             && would_start
             && self.authority.is_primary()
-            && self.conditions.restart == Restart::OnFailure
+            && self.conditions.restart == RestartPolicy::OnFailure
             && !self.conditions.is_service
     }
 

@@ -3,8 +3,10 @@
 //!
 //! `Host` wraps one `Guest` state machine in a fake clock and hypervisor; `settle` answers its orders until it rests.
 
+use twinblk_api::RestartPolicy;
+
 use super::*;
-use crate::guests::exit::{Exit, Kill, Restart};
+use crate::guests::exit::{Exit, Kill};
 
 /// Runs for `seconds`, and answers every order.
 fn settle(host: &mut Host, seconds: u32) {
@@ -36,7 +38,7 @@ fn restarted(host: &Host) -> Host {
 
 fn always() -> Host {
     let mut host = Host::running();
-    host.guest.set_restart(Restart::Always);
+    host.guest.set_restart(RestartPolicy::Always);
     host.guest.set_preserves_crash(true);
     host
 }
