@@ -11,8 +11,8 @@
 //! - `ours`: the metadata belong to the configured resource, volume and node.
 //! - `in-sync-since`: the first view that listed the replica as in sync.
 //! - `in-sync-from`: the view from which a finished resync counts, provided that the cluster has committed that view.
-//! - `bitmap-base`: the replica from which the bitmap records the differences. `zeroes` means that none is recorded:
-//!   the base is then an all-zero disk with `zero-proven:yes`, and otherwise every block counts as different.
+//! - `bitmap-base`: the replica from which the bitmap records the differences. `zeroes` stands for an all-zero disk.
+//!   With `none`, every block counts as different.
 //!   A new replica whose disk has data shows its own id here, or a digest of the data after `--assume-clean`.
 //! - `put-back`: the metadata are older than the node's record of them, as after a restore from a backup.
 //! - `unwritten` counts the bitmap pages that were never written, and `missing` those beyond the end of the area.
@@ -88,7 +88,7 @@ fn replica_lines(replica: &Replica) -> String {
         format!(
             "generation data:{} bitmap-base:{} boot:{}",
             or_none(&replica.data_generation),
-            replica.bitmap_base.as_deref().unwrap_or("zeroes"),
+            bitmap_base(replica.bitmap_base.as_deref(), flags.zero_proven),
             replica.boot_id
         ),
         format!(
@@ -170,6 +170,10 @@ fn yes_no(flag: bool) -> &'static str {
     if flag { "yes" } else { "no" }
 }
 
+fn bitmap_base(id: Option<&str>, is_zero_proven: bool) -> &str {
+    id.unwrap_or(if is_zero_proven { "zeroes" } else { "none" })
+}
+
 fn or_none(value: &Option<impl ToString>) -> String {
     value
         .as_ref()
@@ -188,7 +192,6 @@ fn state_line(replica: &Replica) -> String {
 
 /// The output of `show-gi`: first the values that decide which replica is newest, then an explanation.
 pub(super) fn generations(generations: &Generations) -> String {
-    let base = |id: &Option<String>| id.clone().unwrap_or_else(|| "zeroes".to_owned());
     let (replica, claim) = (&generations.replica, &generations.claim);
     let mut lines = vec![
         format!(
@@ -202,7 +205,7 @@ pub(super) fn generations(generations: &Generations) -> String {
             "replica id:{} generation:{} bitmap-base:{}",
             replica.id,
             or_none(&replica.data_generation),
-            base(&replica.bitmap_base)
+            bitmap_base(replica.bitmap_base.as_deref(), claim.zero_proven)
         ),
         state_line(replica),
         format!(
@@ -215,7 +218,7 @@ pub(super) fn generations(generations: &Generations) -> String {
             yes_no(claim.marks_are_coarse),
             yes_no(claim.zero_proven),
             claim.lost_volatile.map_or("depends", yes_no),
-            base(&claim.bitmap_base),
+            bitmap_base(claim.bitmap_base.as_deref(), claim.zero_proven),
             claim.size_bytes
         ),
     ];
@@ -244,4 +247,18 @@ pub(super) fn generations(generations: &Generations) -> String {
             .map(|words| format!("# {words}")),
     );
     lines.join("\n") + "\n"
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_bitmap_is_relative_to_zeroes_only_if_they_were_proven() {
+        let shown = [(None, true), (None, false), (Some("4f"), false)];
+        assert_eq!(
+            shown.map(|(id, is_proven)| bitmap_base(id, is_proven)),
+            ["zeroes", "none", "4f"]
+        );
+    }
 }
