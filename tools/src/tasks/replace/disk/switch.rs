@@ -59,7 +59,8 @@ impl Switch<'_> {
         let Hosts { here, peer, .. } = &self.replacement.hosts;
         let primary = if self.before.is_primary() { here } else { peer };
         let ask = || status_of(&self.context().at(primary), &self.wanted.name);
-        let is_listed = |status| status.is_primary() && status.in_sync.contains(here);
+        let is_listed =
+            |status: ResourceStatus| status.is_primary() && status.in_sync.contains(here);
         // A timeout is no error: the check that follows asks the peer itself.
         Wait::new(Timeout::Thread).until(|| !ask().is_ok_and(is_listed));
     }
