@@ -1,4 +1,4 @@
-//! `cargo xtask bench-drbd`: the kernel's DRBD and twinblk in the same two virtual hosts, measured in turns.
+//! `cargo xtask bench-drbd`: the kernel's DRBD and twinblk in the same two emulated hosts, measured in turns.
 //!
 //! ```text
 //!                      ┌─▶ twinblkd ────────────────────────────────┐
@@ -163,16 +163,10 @@ fn first_wrong_block(primary: &[u8], secondary: &[u8]) -> Option<usize> {
 }
 
 fn report(tables: &str, options: &Options) -> String {
-    let hosts = match machine::has_kvm() {
-        true => "They run under KVM.",
-        false => {
-            "They are emulated, which makes the rates low and noisy, and overstates checksums and system calls."
-        }
-    };
     format!(
         "# twinblk and DRBD\n\n{tables}\n\n## Conditions\n\n\
-         Two virtual hosts with one processor each, and a disk for each system. {hosts} \
-         The disks end a flush at once. \
+         Two emulated hosts with one processor each, and a disk for each system. Emulation makes the rates low and \
+         noisy, and overstates checksums and system calls. The disks end a flush at once. \
          Both systems use protocol C, without TLS. twinblk always \
          has checksums on the wire; DRBD has them in the column with crc32c (`data-integrity-alg`).\n\n\
          One vhost-user client drives all systems, in place of a guest's driver. It reaches twinblk directly for \

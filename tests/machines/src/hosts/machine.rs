@@ -99,14 +99,8 @@ impl Machine {
         let agent = format!("socket,id=agent,server=on,wait=off,path={agent}");
         // libvirt refuses to migrate between hosts with the same one.
         let uuid = format!("7b1c0de0-0000-4000-8000-{:012}", node.number());
-        // Only an emulated processor is sure to have virtualisation of its own.
-        let is_accelerated = crate::machine::has_kvm() && !has_kvm;
         let mut options = vec![
-            ("-machine", "pc".to_owned()),
-            (
-                "-accel",
-                if is_accelerated { "kvm" } else { "tcg" }.to_owned(),
-            ),
+            ("-machine", "pc,accel=tcg".to_owned()),
             ("-cpu", if has_kvm { "EPYC" } else { "Westmere" }.to_owned()),
             ("-m", if node.is_host() { "1536" } else { "512" }.to_owned()),
             ("-uuid", uuid),

@@ -63,12 +63,9 @@ pub(super) fn commands(lab: &Lab) -> Result<()> {
     for (node, token) in [KvmB, Arbitrator].into_iter().zip(tokens.lines()) {
         paste(lab, node, &join.replace("TOKEN", token))?;
     }
-    if !crate::machine::has_kvm() {
-        // Emulated processors stall for seconds.
-        let relax =
-            "twinadm set quorum.timing relaxed cluster.timeout-scale 4 --restart --timeout 5m";
-        lab.run(KvmA, relax)?;
-    }
+    // Emulated processors stall for seconds.
+    let relax = "twinadm set quorum.timing relaxed cluster.timeout-scale 4 --restart --timeout 5m";
+    lab.run(KvmA, relax)?;
     without_guest_boot(lab, || {
         paste(lab, KvmA, &qualify)?;
         paste(lab, KvmA, &protect_web)?;

@@ -21,12 +21,6 @@ use xtask::{Outcome, Result, files, plan, run};
 
 pub(crate) const QEMU: &str = "qemu-system-x86_64";
 
-/// Whether machines run under KVM. They are emulated if this user has none, or if `TWINBLK_TEST_EMULATE` is set.
-pub(crate) fn has_kvm() -> bool {
-    let kvm = fs::File::options().read(true).write(true).open("/dev/kvm");
-    kvm.is_ok() && std::env::var_os("TWINBLK_TEST_EMULATE").is_none()
-}
-
 /// The lines by which a story reports its result.
 const PASSED: &str = "STORY PASSED";
 const FAILED: &str = "STORY FAILED";
@@ -116,8 +110,7 @@ impl<'a> Image<'a> {
     /// `NAME=VALUE` words of `variables` likewise.
     pub(crate) fn qemu(&self, host: &str, variables: &str) -> Result<Command> {
         let mut command = Command::new(QEMU);
-        command.args(["-accel", if has_kvm() { "kvm" } else { "tcg,thread=multi" }]);
-        let usual = "-machine q35 -m 1280 -nodefaults -display none";
+        let usual = "-accel tcg,thread=multi -machine q35 -m 1280 -nodefaults -display none";
         command.args(usual.split(' ')).args(["-serial", "stdio"]);
         command.args(self.machine.hardware.split(' '));
         command.arg("-kernel").arg(&self.kernel);
