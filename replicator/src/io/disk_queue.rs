@@ -18,7 +18,7 @@ use core::ops::Range;
 use super::Backend;
 use super::buffer::{AlignedBuf, BUFFER_ALIGN, BufferPool};
 use super::disk::{Disk, DiskKind, DiskNumber, disk_error, of_flush};
-use super::hole_search::{self, DATA_STEP, EXTENTS_MAX};
+use super::hole_search::{self, AWAITING_STEP, DATA_STEP, EXTENTS_MAX};
 use super::op::{Completion, FileRoute, Op, Token, ZeroMode};
 use super::unmapping::Unmapping;
 use super::zeroed::{Holes, KnownExtent, Zeroed};
@@ -538,6 +538,7 @@ impl DiskQueue {
     fn end_search(&self, range: BlockRange, time: Instant, search: Op) -> HoleMap {
         let is_surveyed =
             |place| matches!(self.survey(place), Some(Survey::Done { since }) if since >= time);
+        let is_awaited = |place| matches!(self.survey(place), Some(Survey::UnderWay { .. }));
         let extents = match (search, self.on_disk(range)) {
             (Op::FindExtents { found, .. }, _) => found,
             (_, Some((place, offset))) if is_surveyed(place) => {
@@ -546,6 +547,11 @@ impl DiskQueue {
                 known.iter_mut().for_each(|it| it.is_zero = it.is_unmapped);
                 known
             }
+            (_, Some((place, _))) if is_awaited(place) => vec![KnownExtent {
+                len: AWAITING_STEP,
+                is_zero: false,
+                is_unmapped: false,
+            }],
             _ => Vec::new(),
         };
         hole_search::map_of(range, &extents)

@@ -14,11 +14,14 @@ pub(super) const EXTENTS_MAX: usize = HoleMap::HOLES_MAX;
 /// request of a resync, which is read whole anyway.
 pub(super) const DATA_STEP: u64 = 512 << 10;
 
+/// While a thin pool is being asked, a search counts this many bytes as data, so that the engine soon asks again.
+pub(super) const AWAITING_STEP: u64 = 16 << 20;
+
 /// Converts `extents`, which begin at the start of `range`, to a map of holes. A block is a hole only if all of it is.
 /// The map's own `range` says how far the search got.
 ///
-/// `extents` is empty if nothing is known, for example because a thin pool has not reported its mapping yet. The map
-/// then covers only as much as a search through solid data would, so that the engine asks again soon.
+/// `extents` is empty if nothing is known, for example because a thin pool has failed to report its mapping. The map
+/// then covers only as much as a search through solid data would, so that the engine asks again.
 pub(super) fn map_of(range: BlockRange, extents: &[KnownExtent]) -> HoleMap {
     let block = |nr: u64| BlockIndex(range.start().0 + nr).min(range.end());
     let (mut holes, mut at) = (Vec::new(), 0);
