@@ -38,7 +38,7 @@ skips_holes a verify vm --wait
 chapter it finds data that only one replica has, on either host
 plant a 300
 plant b 600
-refused '8 KiB' a verify vm --wait
+refused '8.0 KiB of' a verify vm --wait
 
 chapter a full resync makes them equal, and maps no hole
 skips_holes resync
@@ -49,7 +49,7 @@ skips_holes a verify vm --wait
 chapter holes that a pool cannot name are read
 plant b 500
 try dmsetup message vg--b-pool-tpool 0 reserve_metadata_snap
-refused '4 KiB' a verify vm --wait
+refused '4.0 KiB of' a verify vm --wait
 try grep 'does not name its holes' /run/kvm-b/log
 try resync
 are_equal_at 500
