@@ -13,6 +13,8 @@ const SETTLE_MS = 150;
 export class Monitor {
   /** Each node has one request at most, so a node that hangs delays no other. The local one is `undefined`. */
   private readonly asked = new Set<string | undefined>();
+  /** Whether something changed while the local node was being asked, so that its answer may be out of date. */
+  private isOutdated = false;
   private stopEvents: (() => void) | null = null;
   private settling: number | null = null;
   private isStopped = false;
@@ -37,6 +39,7 @@ export class Monitor {
   readonly refresh = (): void => {
     this.settling ??= window.setTimeout(() => {
       this.settling = null;
+      this.isOutdated = this.asked.has(undefined);
       if (!cockpit.hidden) void this.askLocal();
     }, SETTLE_MS);
   };
@@ -50,6 +53,7 @@ export class Monitor {
   private async askLocal(): Promise<void> {
     const answer = await this.ask();
     if (!answer) return;
+    if (this.isOutdated) this.refresh();
     this.dispatch({ kind: "local", answer, atMs: performance.now() });
     if (!answer.ok) return;
     this.stopEvents ??= watchEvents(this.refresh, () => (this.stopEvents = null));

@@ -2,7 +2,7 @@
 
 import type { Command } from "./commands.ts";
 import { bytes, parseSize } from "./format.ts";
-import { placeholderIn, riskIn } from "./remedies.ts";
+import { isPlaced, placeholderIn, riskIn } from "./remedies.ts";
 
 type BackupKey = "directory" | "mount-point" | "schedule" | "keep-daily";
 type Key = BackupKey | "name" | "size" | "pools" | "resource" | "line" | "node" | "options";
@@ -55,7 +55,7 @@ export function fieldsOf(command: Command, nodes: string[] = []): Field[] {
         initial: command.line,
         accepts: (text) => /^twinadm +\S/.test(text) && placeholderIn(text) === null,
       };
-      if (command.line.includes(" --node ")) return [line];
+      if (isPlaced(command.line)) return [line];
       const node = { label: "Node", hint: "", initial: command.on, choices: nodes };
       return [line, { ...node, key: "node", accepts: (text) => nodes.includes(text) }];
     }

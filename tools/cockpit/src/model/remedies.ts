@@ -30,6 +30,9 @@ const PLACEHOLDER =
 const LONG_VERB =
   /^(start|stop|restart|move|node drain|cluster start|guest (protect|release)|set|create|resize|volume add|snapshot (?!list)\w+|backup(?! (list|boot|browse|unschedule) )|restore|qualify(?! --last)|tasks --(resume|abandon)) /;
 
+/** The verbs that act on both hosts wherever they are typed. With `--node` they would act on one only. */
+const BOTH_HOSTS = /^twinadm +(maintenance|freeze-automation) /;
+
 /** A guest's name that could be read as a command or an option. */
 const DECEPTIVE = /(^|\s)--?[a-z]|twinadm\s/;
 
@@ -76,12 +79,20 @@ export function riskIn(line: string): string | null {
   return found ?? null;
 }
 
+/** Whether the command line alone says on which nodes it acts. */
+export function isPlaced(line: string): boolean {
+  return wordsOf(line).includes("--node") || BOTH_HOSTS.test(line);
+}
+
 /** An advised command line as the page on `local` runs it for `node`, unless its `--node` names another one. */
 export function placed(line: string, node: string, local: string) {
   const args = wordsOf(line).slice(1);
   const at = args.indexOf("--node");
   const onlyPlans = args.includes("--dry-run") || args.includes("-n");
   if (onlyPlans || !LONG_VERB.test(`${args.join(" ")} `))
-    return { args: at >= 0 || node === local ? args : ["--node", node, ...args], host: null };
+    return {
+      args: isPlaced(line) || node === local ? args : ["--node", node, ...args],
+      host: null,
+    };
   return { args, host: at < 0 ? node : (args.splice(at, 2)[1] ?? node) };
 }

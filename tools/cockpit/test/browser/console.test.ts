@@ -122,6 +122,8 @@ step("maintenance begins, and ends by the advice of its problem", async () => {
   await shows(ui.header, /Maintenance: no failover/);
   await ui.button("End maintenance").waitFor();
   await ui.button("Dismiss").click();
+  // The hosts' reports arrive one by one, and a click is lost if the list changes under it.
+  await shows(ui.region("Problems"), /W0143 on kvm-a, kvm-b/);
   await ui
     .region("Problems")
     .getByRole("button", { name: /^twinadm maintenance off/ })

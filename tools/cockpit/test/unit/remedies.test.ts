@@ -67,6 +67,8 @@ test("a long verb runs in the background of its node, and any other from here", 
     run("twinadm maintenance off --node kvm-a", "kvm-b"),
     "null: maintenance off --node kvm-a",
   );
+  assert.equal(run("twinadm maintenance off", "kvm-b"), "null: maintenance off");
+  assert.equal(run("twinadm freeze-automation off", "kvm-b"), "null: freeze-automation off");
   assert.equal(run("twinadm attach db", "kvm-a"), "null: attach db");
   assert.equal(run("twinadm snapshot list db", "kvm-b"), "null: --node kvm-b snapshot list db");
 });
