@@ -26,9 +26,6 @@ pub(super) struct Section<'a> {
     known: Vec<&'static str>,
 }
 
-/// The words that a key may have, with their values.
-pub(super) type Words<'w, T> = &'w [(&'static str, T)];
-
 impl<'a> Section<'a> {
     /// The top table of a file.
     pub(super) fn root(file: usize, table: &'a DeTable<'a>) -> Self {
@@ -256,7 +253,7 @@ impl<'a> Section<'a> {
         wanted: &str,
         parse: impl Fn(&str) -> Result<T, String>,
         found: &mut Findings,
-    ) -> Option<Located<T>> {
+    ) -> Option<T> {
         let value = self.value(key)?;
         let text = self.as_string(key, value, wanted, found)?;
         parse_text(key, &text, parse, found)
@@ -269,7 +266,7 @@ impl<'a> Section<'a> {
         wanted: &str,
         parse: impl Fn(&str) -> Result<T, String>,
         found: &mut Findings,
-    ) -> Option<Located<T>> {
+    ) -> Option<T> {
         let value = self.value(key)?;
         let span = self.span_of(value);
         let integer = value.get_ref().as_integer();
@@ -283,13 +280,13 @@ impl<'a> Section<'a> {
         parse_text(key, &text, parse, found)
     }
 
-    /// One of `words`.
+    /// One of `words`, each of which comes with its value.
     pub(super) fn word<T: Clone>(
         &mut self,
         key: &'static str,
-        words: Words<'_, T>,
+        words: &[(&'static str, T)],
         found: &mut Findings,
-    ) -> Option<Located<T>> {
+    ) -> Option<T> {
         let names = || words.iter().map(|(word, _)| *word);
         let one_of = names()
             .map(|word| format!("\"{word}\""))
@@ -330,7 +327,7 @@ impl<'a> Section<'a> {
         key: &'static str,
         range: std::ops::RangeInclusive<u32>,
         found: &mut Findings,
-    ) -> Option<Located<u32>> {
+    ) -> Option<u32> {
         let value = self.value(key)?;
         let span = self.span_of(value);
         let wanted = format!("a whole number from {} to {}", range.start(), range.end());
@@ -339,10 +336,7 @@ impl<'a> Section<'a> {
             return None;
         };
         match u32::from_str_radix(integer.as_str(), integer.radix()) {
-            Ok(number) if range.contains(&number) => Some(Located {
-                value: number,
-                span,
-            }),
+            Ok(number) if range.contains(&number) => Some(number),
             _ => {
                 found.note_invalid(key, span);
                 bad_value(found, key, &integer.to_string(), span, wanted);
@@ -429,13 +423,12 @@ fn parse_text<T>(
     text: &Located<&str>,
     parse: impl Fn(&str) -> Result<T, String>,
     found: &mut Findings,
-) -> Option<Located<T>> {
-    let span = text.span;
+) -> Option<T> {
     let parsed = parse(text.value).map_err(|hint| {
-        found.note_invalid(key, span);
-        bad_value(found, key, text.value, span, hint);
+        found.note_invalid(key, text.span);
+        bad_value(found, key, text.value, text.span, hint);
     });
-    parsed.ok().map(|value| Located { value, span })
+    parsed.ok()
 }
 
 /// Joins the parts of a name with dots that lacks its quotes: to TOML, `[node.a.example.org]` is a table `org` within

@@ -58,7 +58,7 @@ impl Kind<u32> for Integer {
         section: &mut Section<'_>,
         found: &mut Findings,
     ) -> Option<u32> {
-        Some(section.integer(key, self.0..=self.1, found)?.value)
+        section.integer(key, self.0..=self.1, found)
     }
 
     fn print(&self, value: &u32) -> Value {
@@ -80,7 +80,7 @@ impl<T: Clone + PartialEq> Kind<T> for Words<T> {
         section: &mut Section<'_>,
         found: &mut Findings,
     ) -> Option<T> {
-        Some(section.word(key, self.0, found)?.value)
+        section.word(key, self.0, found)
     }
 
     fn print(&self, value: &T) -> Value {
@@ -107,11 +107,10 @@ impl<T> Kind<T> for Parsed<T> {
         section: &mut Section<'_>,
         found: &mut Findings,
     ) -> Option<T> {
-        let read = match self {
+        match self {
             Self::Text(wanted, parse, _) => section.parsed(key, wanted, parse, found),
             Self::Quantity(wanted, parse, _) => section.quantity(key, wanted, parse, found),
-        };
-        Some(read?.value)
+        }
     }
 
     fn print(&self, value: &T) -> Value {
