@@ -44,14 +44,17 @@ impl Config {
         BackupConfig::inheriting(own, self.backup.as_ref())
     }
 
+    /// The backup keys of each resource, then the cluster's own table.
+    fn backup_tables(&self) -> impl Iterator<Item = BackupConfig> {
+        let resources = self.resources.iter();
+        let of_resources = resources.map(move |resource| self.backup_of(&resource.name));
+        of_resources.chain(self.backup.clone())
+    }
+
     /// Where scheduled backups go, and when. The cluster's table counts even if no resource follows it yet.
     pub fn backup_targets(&self) -> BTreeMap<BackupTarget, Vec<Schedule>> {
         let mut targets = BTreeMap::<_, Vec<_>>::new();
-        let tables = self
-            .resources
-            .iter()
-            .map(|resource| self.backup_of(&resource.name));
-        for table in tables.chain(self.backup.clone()) {
+        for table in self.backup_tables() {
             if let Some(target) = table.target() {
                 targets
                     .entry(target)
@@ -66,12 +69,8 @@ impl Config {
     /// mount point of any `[backup]` table.
     pub fn backup_mount_point(&self, resource: &str, to: &Path) -> Option<PathBuf> {
         self.backup_of(resource).mount_point_for(to).or_else(|| {
-            let of_resources = self
-                .resources
-                .iter()
-                .map(|resource| self.backup_of(&resource.name));
-            let points = of_resources
-                .chain(self.backup.clone())
+            let points = self
+                .backup_tables()
                 .filter_map(|table| table.required_mount());
             points.filter(|point| to.starts_with(point)).max()
         })
