@@ -82,7 +82,7 @@ pub use types::{
     DemoteStep, LogTarget, MetricsConfig, NbdConfig, NodeConfig, NodeRole, OnNoQuorum, QemuConfig,
     ReplicaPaths, ResyncSnapshot, TimingProfile, Tls, VolumeConfig, WatchdogMode,
 };
-pub use units::{NAME_LEN_MAX, did_you_mean, duration_text, name_fault, size_text};
+pub use units::{NAME_LEN_MAX, did_you_mean, duration_text, is_same_host, name_fault, size_text};
 pub use usable::{Earlier, RefusedFile, Usable};
 pub use vhost::{served_vhost_socket, vhost_path, vhost_socket_of};
 pub use workloads::{Rank, Workloads};

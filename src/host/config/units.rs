@@ -90,7 +90,7 @@ pub fn did_you_mean<'a>(
 }
 
 /// Whether two names of a host differ only in capitals, or in that one of them has a domain.
-pub(super) fn is_same_host(one: &str, other: &str) -> bool {
+pub fn is_same_host(one: &str, other: &str) -> bool {
     let is_short_of = |short: &str, long: &str| {
         let first_label = long.split('.').next();
         first_label.is_some_and(|label| label.eq_ignore_ascii_case(short))

@@ -8,6 +8,8 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
+use twinblk_host::config::is_same_host;
+
 use super::options::{self, Scope};
 use super::statement::{ParseError, Span, Statement, Word, short};
 
@@ -182,16 +184,8 @@ impl Resource {
     pub(crate) fn host_index(&self, name: &str) -> Option<usize> {
         let names = || self.hosts.iter().map(|host| host.name.text.as_str());
         let exact = names().position(|own| own == name);
+        // As for drbdadm, case does not matter, nor does the domain unless both names have one.
         exact.or_else(|| names().position(|own| is_same_host(own, name)))
-    }
-}
-
-/// Compares host names as drbdadm does: case does not matter, nor does the domain unless both have one.
-fn is_same_host(a: &str, b: &str) -> bool {
-    match (a.split_once('.'), b.split_once('.')) {
-        (Some((a, _)), None) => a.eq_ignore_ascii_case(b),
-        (None, Some((b, _))) => a.eq_ignore_ascii_case(b),
-        _ => a.eq_ignore_ascii_case(b),
     }
 }
 
