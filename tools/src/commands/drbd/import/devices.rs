@@ -7,11 +7,12 @@
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{Seek, SeekFrom};
-use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt};
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 
 use replicator::types::ByteLen;
 use twinblk_host::lvm;
+use twinblk_host::overlay::open_image;
 
 use super::translate::{Size, Sizes};
 use crate::drbd::metadata::{DataState, SUPERBLOCK_LEN, Superblock, decode, internal_superblock};
@@ -83,12 +84,7 @@ fn known(found: &Superblock, size: ByteLen) -> Size {
 }
 
 fn open(path: &str) -> Option<(File, ByteLen)> {
-    // Opening anything else may block, or have an effect.
-    let kind = fs::metadata(path).ok()?.file_type();
-    if !kind.is_file() && !kind.is_block_device() {
-        return None;
-    }
-    let mut file = File::open(Path::new(path)).ok()?;
+    let mut file = open_image(Path::new(path))?;
     let len = file.seek(SeekFrom::End(0)).ok().filter(|len| *len > 0)?;
     Some((file, ByteLen(len)))
 }

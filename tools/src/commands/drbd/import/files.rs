@@ -10,7 +10,7 @@ use twinblk_api::Code;
 use twinblk_host::config::{Diagnostic, FileKind, SourceFile, SourceSpan};
 use twinblk_host::input_file::{ReadError, Text, read_argument, read_text};
 
-use super::patterns::{ExpandError, Expander, NAMES_MAX, is_pattern};
+use super::patterns::{Expander, is_pattern};
 use crate::drbd;
 use crate::drbd::model::{Drbd, read_common};
 use crate::drbd::statement::{ParseError, Span, Statement, WORDS_MAX, Word};
@@ -174,20 +174,12 @@ impl Files {
                 label,
             ));
         }
-        match self.patterns.expand(directory, text) {
-            Ok(found) if found.is_empty() && !is_pattern(text) => {
-                let label = directory.join(text).display().to_string();
-                Err(ParseError::new(*at, "this file does not exist", label))
-            }
-            Ok(found) => Ok(found),
-            Err(ExpandError::TooManyNames) => {
-                Err(ParseError::too_many(*at, NAMES_MAX, "files to look at"))
-            }
-            Err(ExpandError::Forbidden(directory)) => {
-                let message = format!("you may not read {}", directory.display());
-                Err(ParseError::new(*at, message, "run the import as root"))
-            }
+        let found = self.patterns.expand(directory, pattern)?;
+        if found.is_empty() && !is_pattern(text) {
+            let label = directory.join(text).display().to_string();
+            return Err(ParseError::new(*at, "this file does not exist", label));
         }
+        Ok(found)
     }
 
     /// Reads the `template-file` of the resource that was taken last, if it has one.

@@ -97,7 +97,7 @@ impl<'d> Options<'d> {
 }
 
 /// What one resource asks for.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct ResourceOptions<'d> {
     pub(super) protocol: ReplicationProtocol,
     pub(super) congestion: Option<&'d str>,
@@ -118,18 +118,7 @@ pub(super) struct ResourceOptions<'d> {
 
 impl<'d> ResourceOptions<'d> {
     pub(super) fn of(options: &Options<'d>) -> Self {
-        let mut settings = Self {
-            protocol: ReplicationProtocol::C,
-            congestion: None,
-            prefer: None,
-            al_slots: None,
-            disk_timeout: None,
-            rate: (0, None),
-            io_error: Vec::new(),
-            checksums: false,
-            effects: Vec::new(),
-            clamped: None,
-        };
+        let mut settings = Self::default();
         settings.read_replication(options);
         settings.read_disks(options);
         settings.read_rate(options);

@@ -4,7 +4,7 @@
 //! host becomes the *arbitrator*, the third voter.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 
 use twinblk_host::config::canonical::{Value, key_text, toml_text};
 
@@ -45,19 +45,8 @@ pub(super) fn is_on(resource: &Resource, nodes: &[String; 2]) -> bool {
 /// first.
 pub(super) fn find(resources: &[&Resource]) -> Option<Pair> {
     let pairs = resources.iter().filter_map(|resource| data_hosts(resource));
-    let pairs: Vec<_> = pairs
-        .map(|hosts| hosts.map(|host| host.name.text.clone()))
-        .collect();
-    let mut counts: BTreeMap<&[String; 2], usize> = BTreeMap::new();
-    for pair in &pairs {
-        *counts.entry(pair).or_default() += 1;
-    }
-    // `max_by_key` returns the last of equal elements, so they are searched backwards.
-    let nodes = pairs
-        .iter()
-        .rev()
-        .max_by_key(|pair| counts.get(pair))?
-        .clone();
+    let pairs = pairs.map(|hosts| hosts.map(|host| host.name.text.clone()));
+    let nodes = by_use(pairs).into_iter().next()?;
     let own = resources.iter().filter(|resource| is_on(resource, &nodes));
     let hosts = own.flat_map(|resource| &resource.hosts);
     let mut voters = hosts.filter(|host| host.volumes.is_empty() && !host.addresses.is_empty());
@@ -83,6 +72,7 @@ impl Pair {
             let own = || hosts().filter(|host| host.name.text == *name);
             let interfaces: BTreeMap<_, _> = own().flat_map(|host| &host.interfaces).collect();
             let ips = own().flat_map(|host| host.addresses.iter().map(SocketAddr::ip));
+            // Of several paths the first one carries the data.
             let addresses = by_use(ips).into_iter().map(|ip| {
                 // Nodes on the same machine share an IP address, so each needs its own port.
                 let free = |port: &u16| !taken.contains(&SocketAddr::new(ip, *port));
@@ -105,13 +95,13 @@ impl Pair {
     }
 }
 
-/// Each address once, the most used one first: of several paths the first one carries the data.
-fn by_use(all: impl Iterator<Item = IpAddr>) -> Vec<IpAddr> {
-    let mut uses: BTreeMap<IpAddr, (usize, usize)> = BTreeMap::new();
-    for (place, ip) in all.enumerate() {
-        uses.entry(ip).or_insert((0, place)).0 += 1;
+/// Each item once, the most used one first. Items that are used equally often keep their order.
+fn by_use<T: Ord>(all: impl Iterator<Item = T>) -> Vec<T> {
+    let mut uses: BTreeMap<T, (usize, usize)> = BTreeMap::new();
+    for (place, item) in all.enumerate() {
+        uses.entry(item).or_insert((0, place)).0 += 1;
     }
-    let mut ips: Vec<_> = uses.into_iter().collect();
-    ips.sort_by_key(|(_, (uses, place))| (usize::MAX - uses, *place));
-    ips.into_iter().map(|(ip, _)| ip).collect()
+    let mut items: Vec<_> = uses.into_iter().collect();
+    items.sort_by_key(|(_, (uses, place))| (usize::MAX - uses, *place));
+    items.into_iter().map(|(item, _)| item).collect()
 }

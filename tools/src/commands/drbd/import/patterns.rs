@@ -6,17 +6,10 @@ use std::{fs, io};
 
 use glob::{MatchOptions, Pattern};
 
-/// Most names that are compared in one import. A pattern such as `/*/*/*/*` would read every directory of the host.
-pub(super) const NAMES_MAX: usize = 20_000;
+use crate::drbd::statement::{ParseError, Span, Word};
 
-/// Why a pattern has no result.
-#[derive(Debug)]
-pub(super) enum ExpandError {
-    TooManyNames,
-    /// This directory may not be read. That is an error rather than no match, since `drbdadm` runs as root and would
-    /// have included its files.
-    Forbidden(PathBuf),
-}
+/// Most names that are compared in one import. A pattern such as `/*/*/*/*` would read every directory of the host.
+const NAMES_MAX: usize = 20_000;
 
 /// Expands patterns, and counts the names that it has compared.
 #[derive(Default)]
@@ -29,19 +22,20 @@ impl Expander {
     pub(super) fn expand(
         &mut self,
         directory: &Path,
-        pattern: &str,
-    ) -> Result<Vec<PathBuf>, ExpandError> {
-        let mut found = vec![match pattern.starts_with('/') {
+        pattern: &Word,
+    ) -> Result<Vec<PathBuf>, ParseError> {
+        let Word { text, at } = pattern;
+        let mut found = vec![match text.starts_with('/') {
             true => PathBuf::from("/"),
             false => directory.to_owned(),
         }];
-        for part in pattern.split('/').filter(|part| !part.is_empty()) {
+        for part in text.split('/').filter(|part| !part.is_empty()) {
             let compiled = is_pattern(part).then(|| compile(part)).flatten();
             let mut below = Vec::new();
             for directory in &found {
-                self.count()?;
+                self.count(*at)?;
                 match &compiled {
-                    Some(pattern) => below.extend(self.matching(directory, pattern)?),
+                    Some(pattern) => below.extend(self.matching(directory, pattern, *at)?),
                     None => below.push(directory.join(part)),
                 }
             }
@@ -58,7 +52,8 @@ impl Expander {
         &mut self,
         directory: &Path,
         pattern: &Pattern,
-    ) -> Result<Vec<PathBuf>, ExpandError> {
+        at: Span,
+    ) -> Result<Vec<PathBuf>, ParseError> {
         let options = MatchOptions {
             require_literal_leading_dot: true,
             ..MatchOptions::new()
@@ -66,13 +61,15 @@ impl Expander {
         let entries = match fs::read_dir(Path::new(".").join(directory)) {
             Ok(entries) => entries,
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-                return Err(ExpandError::Forbidden(directory.to_owned()));
+                // An error rather than no match, since `drbdadm` runs as root and would have included its files.
+                let message = format!("you may not read {}", directory.display());
+                return Err(ParseError::new(at, message, "run the import as root"));
             }
             Err(_) => return Ok(Vec::new()),
         };
         let mut found = Vec::new();
         for name in entries.flatten().map(|entry| entry.file_name()) {
-            self.count()?;
+            self.count(at)?;
             if pattern.matches_with(&name.to_string_lossy(), options) {
                 found.push(directory.join(name));
             }
@@ -80,10 +77,10 @@ impl Expander {
         Ok(found)
     }
 
-    fn count(&mut self) -> Result<(), ExpandError> {
+    fn count(&mut self, at: Span) -> Result<(), ParseError> {
         self.names += 1;
         match self.names > NAMES_MAX {
-            true => Err(ExpandError::TooManyNames),
+            true => Err(ParseError::too_many(at, NAMES_MAX, "files to look at")),
             false => Ok(()),
         }
     }
