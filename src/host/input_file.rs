@@ -142,7 +142,6 @@ pub fn read_argument(path: &Path, limit: u64) -> Result<Text, ReadError> {
 /// Reads a FIFO to its end. It is opened without blocking, so that a missing writer is an error instead of a hang.
 fn read_fifo(path: &Path, limit: u64) -> Result<Vec<u8>, Cause> {
     use std::os::fd::AsFd;
-    use std::os::unix::fs::OpenOptionsExt;
 
     use nix::fcntl::{FcntlArg, OFlag, fcntl};
     use nix::poll::{PollFd, PollFlags, poll};
@@ -150,9 +149,7 @@ fn read_fifo(path: &Path, limit: u64) -> Result<Vec<u8>, Cause> {
     /// A writer that a shell starts at the same time has opened the FIFO by then.
     const WRITER_TIMEOUT_MS: u16 = 400;
 
-    let mut options = File::options();
-    options.read(true).custom_flags(OFlag::O_NONBLOCK.bits());
-    let fifo = options.open(path)?;
+    let fifo = crate::files::open_with(path, OFlag::O_NONBLOCK)?;
     let mut readable = [PollFd::new(fifo.as_fd(), PollFlags::POLLIN)];
     let events = poll(&mut readable, WRITER_TIMEOUT_MS).map_err(io::Error::from)?;
     // From here on a read waits for a slow writer, and ends at once if there is none.

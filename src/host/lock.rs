@@ -11,7 +11,7 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
+use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::Path;
 use std::time::Duration;
 
@@ -20,6 +20,7 @@ use nix::fcntl::{AtFlags, Flock, FlockArg, OFlag, openat};
 use nix::sys::stat::{Mode, fstatat};
 use nix::unistd::{UnlinkatFlags, geteuid, unlinkat};
 
+use crate::files::open_with;
 use crate::procfs;
 use crate::wait::Wait;
 
@@ -157,9 +158,7 @@ impl Drop for Guard {
 }
 
 fn open_directory(path: &Path) -> io::Result<File> {
-    let mut options = File::options();
-    options.read(true).custom_flags(OFlag::O_DIRECTORY.bits());
-    options.open(path)
+    open_with(path, OFlag::O_DIRECTORY)
 }
 
 /// Opens a file, or creates it for the owner of `directory` alone.

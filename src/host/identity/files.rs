@@ -15,9 +15,9 @@
 //!
 //! Invariant: a directory of keys appears whole and durable or not at all, and no file of `keys/` is written over.
 
-use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read, Write};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ use thiserror::Error;
 
 use super::SECRET_LEN;
 use super::authority::{Authority, fingerprint, is_key_of};
-use crate::files::create_dirs;
+use crate::files::{create_dirs, open_with};
 use crate::lock::{LockError, PrivilegedLock};
 
 /// Name of the directory of keys in a state directory.
@@ -505,17 +505,15 @@ fn read_text(path: &Path) -> Result<String, KeysError> {
     String::from_utf8(read(path)?).map_err(|_| damaged(path, "it is not text"))
 }
 
-pub(super) fn exists(path: &Path) -> Result<bool, KeysError> {
+/// Whether `path` exists; an error if that cannot be found out.
+pub fn exists(path: &Path) -> Result<bool, KeysError> {
     path.try_exists().map_err(io_error_at(path))
 }
 
 /// Opens a directory, but no link to one: root may work here in a directory of a user with fewer rights, who could
 /// have put a link there.
 fn open_dir(path: &Path) -> Result<File, KeysError> {
-    let flags = OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW;
-    let mut options = OpenOptions::new();
-    let opened = options.read(true).custom_flags(flags.bits()).open(path);
-    opened.map_err(io_error_at(path))
+    open_with(path, OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW).map_err(io_error_at(path))
 }
 
 /// Creates the file `name` in `dir`, whose path is `path`, with the user and group of `owner`. The owner is set through

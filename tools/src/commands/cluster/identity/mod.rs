@@ -324,7 +324,7 @@ pub(crate) fn join(context: &Context, arguments: &cli::Join) -> Result<u8, Failu
         false => LocalNode::find(context).inspect(|here| addresses::warn(context, here))?,
     };
     // A node that only gets new keys may have been stopped on purpose.
-    let is_new = !files_exist(&state_dir.join(KEYS_DIR))?;
+    let is_new = !files::exists(&state_dir.join(KEYS_DIR))?;
     let is_repeated = repetition::has_joined(&here, state_dir, &token);
     let code = get_keys(context, &token, &here, state_dir)?;
     if fetches_config {
@@ -438,7 +438,7 @@ pub(crate) fn leave(context: &Context, arguments: &cli::StateDir) -> Result<u8, 
     }
     // Finish a switch to new keys that was interrupted.
     files::complete_replacement(state_dir)?;
-    if !files_exist(&keys_dir)? {
+    if !files::exists(&keys_dir)? {
         // Removes what a killed process left behind, if anything.
         if !context.dry_run {
             match files::remove(state_dir) {
@@ -531,16 +531,9 @@ fn read_token(argument: &str) -> Result<Token, ErrorReport> {
     Token::parse(&text).map_err(|error| unreadable(error.to_string()))
 }
 
-fn files_exist(keys_dir: &Path) -> Result<bool, ErrorReport> {
-    keys_dir.try_exists().map_err(|error| {
-        let path = keys_dir.to_owned();
-        keys_report(&KeysError::System { path, error })
-    })
-}
-
 /// Whether the token belongs to a key rotation: this node, called `name`, has keys of the same cluster from another
 /// authority. `false` if it has no keys. Existing keys are an error in every other case.
-fn is_renewal(state_dir: &Path, token: &Token, name: &str) -> Result<bool, ErrorReport> {
+fn is_renewal(state_dir: &Path, token: &Token, name: &str) -> Result<bool, Failure> {
     let known = NodeKeys::open(state_dir).ok();
     let precedes = |keys: NodeKeys| {
         keys.cluster_id == token.cluster
@@ -548,10 +541,10 @@ fn is_renewal(state_dir: &Path, token: &Token, name: &str) -> Result<bool, Error
             && fingerprint(&keys.authority) != token.authority
     };
     if !known.is_some_and(precedes) {
-        return refuse_existing(state_dir).map(|()| false);
+        refuse_existing(state_dir)?;
+        return Ok(false);
     }
-    let replaced = files::was_replaced(state_dir, &token.authority);
-    if replaced.map_err(|error| keys_report(&error))? {
+    if files::was_replaced(state_dir, &token.authority)? {
         let issuer = &token.issuer;
         let what = format!("{name} cannot join with this token");
         let why = format!("{issuer} made it with old keys, which were replaced here");
@@ -560,7 +553,8 @@ fn is_renewal(state_dir: &Path, token: &Token, name: &str) -> Result<bool, Error
             .next(format!(
                 "where `identity rotate` was run: twinadm init --token {issuer}"
             ))
-            .next(format!("then on {issuer}: twinadm join TOKEN")));
+            .next(format!("then on {issuer}: twinadm join TOKEN"))
+            .into());
     }
     if files::has_next_authority(state_dir) {
         let what = "this node has begun to replace all keys itself";
@@ -570,15 +564,15 @@ fn is_renewal(state_dir: &Path, token: &Token, name: &str) -> Result<bool, Error
             "if no node has joined with a token from here: delete {}, then try again",
             next.display()
         );
-        return Err(Code::KeysExist.error(what, why).next(step));
+        return Err(Code::KeysExist.error(what, why).next(step).into());
     }
     Ok(true)
 }
 
-fn refuse_existing(state_dir: &Path) -> Result<(), ErrorReport> {
+fn refuse_existing(state_dir: &Path) -> Result<(), KeysError> {
     let keys_dir = state_dir.join(KEYS_DIR);
-    match files_exist(&keys_dir)? {
-        true => Err(keys_report(&KeysError::Exist(keys_dir))),
+    match files::exists(&keys_dir)? {
+        true => Err(KeysError::Exist(keys_dir)),
         false => Ok(()),
     }
 }
