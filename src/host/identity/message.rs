@@ -192,15 +192,11 @@ impl<'a> Fields<'a> {
     }
 
     pub(super) fn take(&mut self, len: usize) -> Option<&'a [u8]> {
-        let (head, rest) = self.0.split_at_checked(len)?;
-        self.0 = rest;
-        Some(head)
+        self.0.split_off(..len)
     }
 
     pub(super) fn array<const N: usize>(&mut self) -> Option<[u8; N]> {
-        let (head, rest) = self.0.split_first_chunk()?;
-        self.0 = rest;
-        Some(*head)
+        self.take(N)?.first_chunk().copied()
     }
 
     /// A name as [`put_name`] writes it, which must not be empty.
