@@ -112,14 +112,13 @@ fn place_of_device(device: &Path) -> Option<PathBuf> {
 
 /// Whether ZFS itself encrypts a dataset, or dm-crypt all disks of its pool.
 fn of_dataset(dataset: &str, depth: usize) -> Option<bool> {
-    let output = |program: Program| program.run(Timeout::Query).ok()?.success().ok();
-    let cipher =
-        output(Program::new("zfs").args(["get", "-H", "-o", "value", "encryption", dataset]))?;
-    if cipher.starts_with("aes") {
+    let zfs = Program::new("zfs").args(["get", "-H", "-o", "value", "encryption", dataset]);
+    if zfs.try_stdout(Timeout::Query)?.starts_with("aes") {
         return Some(true);
     }
     let pool = dataset.split('/').next()?;
-    let listing = output(Program::new("zpool").args(["list", "-vHP", pool]))?;
+    let zpool = Program::new("zpool").args(["list", "-vHP", pool]);
+    let listing = zpool.try_stdout(Timeout::Query)?;
     let devices = pool_devices(&listing).map(place_of_device);
     of_all(&devices.collect::<Option<Vec<_>>>()?, depth + 1)
 }
@@ -136,8 +135,8 @@ fn pool_devices(listing: &str) -> impl Iterator<Item = &Path> {
 fn dataset_of_volume(name: &Path) -> Option<String> {
     let links = Program::new("udevadm")
         .args(["info", "--query=symlink", "--name"])
-        .arg(name);
-    let links = links.run(Timeout::Query).ok()?.success().ok()?;
+        .arg(name)
+        .try_stdout(Timeout::Query)?;
     links
         .split_whitespace()
         .find_map(|link| Some(link.strip_prefix("zvol/")?.to_owned()))

@@ -180,13 +180,7 @@ fn of_device(number: u64) -> DeviceIdentity {
 /// The GUID of a dataset, which stays the same for its whole life (zfsprops(7)).
 fn zfs_guid(dataset: &str) -> Option<u64> {
     let zfs = Program::new("zfs").args(["get", "-Hp", "-o", "value", "guid", dataset]);
-    zfs.run(ZFS_TIMEOUT)
-        .ok()?
-        .success()
-        .ok()?
-        .trim()
-        .parse()
-        .ok()
+    zfs.try_stdout(ZFS_TIMEOUT)?.trim().parse().ok()
 }
 
 /// What the system says about a block device.

@@ -58,8 +58,8 @@ pub fn megabits_per_second(interface: &str) -> Option<u32> {
     let cards = cards(&Path::new("/sys/class/net").join(interface));
     let speed = cards.iter().filter_map(|card| card_speed(card)).max();
     let tc = Program::new("tc").args(["-j", "qdisc", "show", "dev", interface]);
-    let output = tc.run(Timeout::Brief).ok();
-    let limit = output.and_then(|output| rate_limit(&output.success().ok()?));
+    let qdiscs = tc.try_stdout(Timeout::Brief);
+    let limit = qdiscs.as_deref().and_then(rate_limit);
     speed
         .into_iter()
         .chain(limit)

@@ -70,8 +70,7 @@ impl Libvirt {
     /// daemon.
     pub fn supports_reconnect(&self) -> Option<bool> {
         let program = Program::new("virsh").arg("--version");
-        let output = program.run(self.limit(Timeout::Query)).ok()?;
-        Some(release(&output.success().ok()?)? >= RECONNECT_SINCE)
+        Some(release(&program.try_stdout(self.limit(Timeout::Query))?)? >= RECONNECT_SINCE)
     }
 
     /// The names of these domains.

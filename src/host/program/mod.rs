@@ -190,6 +190,11 @@ impl Program {
         self.spawn()?.finish(timeout)
     }
 
+    /// Like [`Self::run`], for a caller that needs no reason: its standard output if it succeeds.
+    pub fn try_stdout(self, timeout: impl Into<Duration>) -> Option<String> {
+        self.run(timeout).and_then(Output::success).ok()
+    }
+
     /// Starts it.
     pub fn spawn(self) -> Result<Running, ProgramError> {
         self.spawn_with(Command::spawn)

@@ -35,7 +35,7 @@ struct Contexts<'a> {
 /// Why a process with the context `qemu` may not connect to `socket`; `None` if it may, or if that is not known.
 pub(super) fn denial(qemu: &str, socket: &Path, run_dir: &Path) -> Option<Denial> {
     let stat = Program::new("stat").args(["--format=%C", "--"]).arg(socket);
-    let socket_file = stat.run(Timeout::Query).ok()?.success().ok()?;
+    let socket_file = stat.try_stdout(Timeout::Query)?;
     // The peer credentials of the daemon's control socket give its pid, and so its security context.
     let control = UnixStream::connect(run_dir.join("control.sock")).ok()?;
     let pid = getsockopt(&control, sockopt::PeerCredentials).ok()?.pid();
