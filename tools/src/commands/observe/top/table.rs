@@ -194,12 +194,7 @@ fn content(
             Some(Role::Primary) => (Tone::Strong, "Primary".to_owned()),
             Some(role) => (Tone::Plain, role.to_string()),
         },
-        Column::Local => {
-            let worst = resource.volumes.iter().filter_map(|volume| volume.disk);
-            worst
-                .max_by_key(|disk| disk_tone(*disk) as u8)
-                .map_or(nothing, disk_cell)
-        }
+        Column::Local => disks_cell(resource.volumes.iter().filter_map(|volume| volume.disk)),
         Column::Peer => resource.peers.first().map_or(nothing, peer_cell),
         Column::Sync => sync_cell(resource, theme),
         Column::Written => match rates.and_then(|rates| rates.written_per_second()) {
@@ -237,16 +232,17 @@ fn disk_tone(disk: DiskState) -> Tone {
     }
 }
 
-fn disk_cell(disk: DiskState) -> (Tone, String) {
-    (disk_tone(disk), disk.to_string())
+/// The state of the worst of `disks`.
+fn disks_cell(disks: impl Iterator<Item = DiskState>) -> (Tone, String) {
+    match disks.max_by_key(|disk| disk_tone(*disk) as u8) {
+        Some(worst) => (disk_tone(worst), worst.to_string()),
+        None => (Tone::Quiet, "-".to_owned()),
+    }
 }
 
 fn peer_cell(peer: &PeerStatus) -> (Tone, String) {
-    let disks = peer.volumes.iter().map(|volume| volume.disk);
     match peer.connection {
-        ConnectionState::Connected => disks
-            .max_by_key(|disk| disk_tone(*disk) as u8)
-            .map_or((Tone::Quiet, "-".to_owned()), disk_cell),
+        ConnectionState::Connected => disks_cell(peer.volumes.iter().map(|volume| volume.disk)),
         connection => (Tone::Warn, connection.to_string()),
     }
 }
