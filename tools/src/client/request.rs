@@ -56,7 +56,6 @@ impl<R> Pending<R> {
             match self.conversation.next_reply().map_err(broken)? {
                 Reply::Progress { message } if last.as_ref() == Some(&message) => {}
                 Reply::Progress { message } => progress(last.insert(message)),
-                Reply::Error(report) => return Err(report.into()),
                 reply => return self.request.read(reply),
             }
         }
