@@ -69,48 +69,27 @@ pub(crate) fn what_if(daemon: &Daemon, quorum: &QuorumHandle, kill: &str) -> Out
 
 /// The report for one resource. If it would move here, known problems of its guest are added.
 fn fate_report(local: Local<'_>, dead: &str, fate: &Fate) -> FateReport {
-    let daemon = local.daemon;
-    let names = local.names();
-    let now = daemon.read(|board| primary_now(daemon, board, local.id()));
-    let now = now.map(|node| daemon.node_name(node).to_owned());
-    let mut description = describe_fate(fate, &names, dead, now.as_deref());
-    let mut guest_stays_off = None;
-    if description.kind == FateKind::Moves {
+    let mut report = describe_fate(local, dead, fate);
+    if report.fate == FateKind::Moves {
         // A failover boots the guest, so obstacles to live migration or live backup do not matter.
         let unrelated = [
             Code::MigrationBlocked,
             Code::NoLiveBackup,
             Code::QemuLosesDisks,
         ];
-        daemon.read(|board| {
+        local.daemon.read(|board| {
             for problem in readiness::problems(board) {
                 if problem.resource.as_deref() == Some(local.name())
                     && !unrelated.contains(&problem.id)
                 {
-                    description.why.push(problem.what.clone());
-                    description
-                        .help
-                        .extend(problem.next.first().map(String::from));
+                    report.why.push(problem.what.clone());
+                    report.help.extend(problem.next.first().map(String::from));
                 }
             }
         });
-        guest_stays_off = why_guest_stays_off(local, &mut description.why);
+        report.guest_stays_off = why_guest_stays_off(local, &mut report.why);
     }
-    FateReport {
-        resource: local.resource.name.clone(),
-        fate: description.kind,
-        text: description.text,
-        primary_then: match description.kind {
-            FateKind::Unaffected => now.clone(),
-            FateKind::GoesOn | FateKind::Moves => Some(local.node_name().to_owned()),
-            FateKind::Held | FateKind::NobodyServes => None,
-        },
-        primary_now: now,
-        after_seconds: description.after.map(|after| after.as_secs_f64()),
-        why: description.why,
-        guest_stays_off,
-        help: description.help,
-    }
+    report
 }
 
 /// Why this node would fail to start the resource's guest after a takeover. Other remarks about the guest, such as that
@@ -127,34 +106,30 @@ fn why_guest_stays_off(local: Local<'_>, remarks: &mut Vec<String>) -> Option<St
     None
 }
 
-/// A prediction in words. `after` is the expected interruption, `why` lists reasons, and `help` the operator's next
-/// steps.
-struct FateText {
-    kind: FateKind,
-    text: String,
-    after: Option<Duration>,
-    why: Vec<String>,
-    help: Vec<String>,
-}
-
-/// Words `fate`. `dead` names the node that is assumed to die, and `current_primary` the current Primary.
-fn describe_fate(
-    fate: &Fate,
-    names: &Names<'_>,
-    dead: &str,
-    current_primary: Option<&str>,
-) -> FateText {
+/// Words `fate`. `dead` names the node that is assumed to die.
+fn describe_fate(local: Local<'_>, dead: &str, fate: &Fate) -> FateReport {
+    let (daemon, names) = (local.daemon, local.names());
+    let current_primary = daemon.read(|board| primary_now(daemon, board, local.id()));
+    let current_primary = current_primary.map(|node| daemon.node_name(node));
     let Names {
         resource,
         node,
         peer,
         ..
     } = names;
-    let plain_text = |kind, text: String| FateText {
-        kind,
+    let plain_text = |kind: FateKind, text: String| FateReport {
+        resource: local.name().to_owned(),
+        fate: kind,
         text,
-        after: None,
+        primary_now: current_primary.map(str::to_owned),
+        primary_then: match kind {
+            FateKind::Unaffected => current_primary.map(str::to_owned),
+            FateKind::GoesOn | FateKind::Moves => Some(local.node_name().to_owned()),
+            FateKind::Held | FateKind::NobodyServes => None,
+        },
+        after_seconds: None,
         why: Vec::new(),
+        guest_stays_off: None,
         help: Vec::new(),
     };
     let about = |after: Duration| format!("about {:.1} s", after.as_secs_f64());
@@ -169,22 +144,22 @@ fn describe_fate(
         Fate::GoesOn { after } => {
             let wait = about(*after);
             let text = format!("stays on {node}; writes wait {wait}, until {dead} is left behind");
-            FateText {
-                after: Some(*after),
+            FateReport {
+                after_seconds: Some(after.as_secs_f64()),
                 ..plain_text(FateKind::GoesOn, text)
             }
         }
         Fate::ServesHere { after } => {
             let text = format!("moves to {node} after {}", about(*after));
-            FateText {
-                after: Some(*after),
+            FateReport {
+                after_seconds: Some(after.as_secs_f64()),
                 ..plain_text(FateKind::Moves, text)
             }
         }
         Fate::Held { blocker } => {
             let text =
                 format!("stays on {node}, but its guests wait: {dead} cannot be left behind");
-            FateText {
+            FateReport {
                 why: vec![names.why(*blocker)],
                 help: vec!["bring back the other voters first: twinadm quorum show".to_owned()],
                 ..plain_text(FateKind::Held, text)
@@ -192,7 +167,7 @@ fn describe_fate(
         }
         Fate::NoData => {
             let text = format!("no node could serve it: only {peer} has the data");
-            FateText {
+            FateReport {
                 why: vec![format!("{node} serves it from the disk of {peer}")],
                 help: vec![format!(
                     "unless {node} has a disk again: twinadm attach {resource}; then: twinadm wait-sync {resource}"
@@ -208,7 +183,7 @@ fn describe_fate(
                 }
             };
             let first = Blocker::first_of(blockers.iter().copied());
-            FateText {
+            FateReport {
                 why: blockers.iter().map(|blocker| names.why(*blocker)).collect(),
                 help: first
                     .map(|it| names.next_steps(it, Command::Primary))
