@@ -84,14 +84,9 @@ impl ControlServer {
         let path = run_dir.join(CONTROL_SOCKET);
         let listener = listen(run_dir)?;
         let stop = Arc::new(Mailbox::new(1)?);
-        let acceptor = Acceptor {
-            listener,
-            handler,
-            calls,
-            stop: Arc::clone(&stop),
-            clients: Arc::new(AtomicUsize::new(0)),
-        };
-        let thread = spawn_named("control", STACK_LEN, move || acceptor.run())?;
+        let stop_request = Arc::clone(&stop);
+        let run = move || accept_until_stopped(&listener, &handler, &calls, &stop_request);
+        let thread = spawn_named("control", STACK_LEN, run)?;
         publish(run_dir)?;
         Ok(Self {
             path,
@@ -133,34 +128,26 @@ pub(crate) fn publish(run_dir: &Path) -> io::Result<()> {
     )
 }
 
-/// The state of the thread that accepts local clients and the calls of other nodes. `clients` counts the local ones
-/// that are being served.
-struct Acceptor {
-    listener: UnixListener,
-    handler: Arc<dyn ControlHandler>,
-    calls: IncomingCalls,
-    stop: Arc<Mailbox<()>>,
-    clients: Arc<AtomicUsize>,
-}
-
-impl Acceptor {
-    fn run(&self) {
-        while self.stop.is_empty() {
-            let fds = [
-                self.listener.as_fd(),
-                self.stop.as_fd(),
-                self.calls.from_shard.as_fd(),
-            ];
-            await_input(fds, None);
-            for IncomingCall { stream, call } in self.calls.from_shard.drain() {
-                if let Some(call) = self.calls.begin(TcpStream::from(stream), Some(call)) {
-                    let handler = Arc::clone(&self.handler);
-                    spawn_client(move || call.serve(&*handler));
-                }
+/// Accepts local clients and the calls of other nodes, until `stop` has an item.
+fn accept_until_stopped(
+    listener: &UnixListener,
+    handler: &Arc<dyn ControlHandler>,
+    calls: &IncomingCalls,
+    stop: &Mailbox<()>,
+) {
+    // Counts the local clients that are being served.
+    let clients = Arc::new(AtomicUsize::new(0));
+    while stop.is_empty() {
+        let fds = [listener.as_fd(), stop.as_fd(), calls.from_shard.as_fd()];
+        await_input(fds, None);
+        for IncomingCall { stream, call } in calls.from_shard.drain() {
+            if let Some(call) = calls.begin(TcpStream::from(stream), Some(call)) {
+                let handler = Arc::clone(handler);
+                spawn_client(move || call.serve(&*handler));
             }
-            if let Some(stream) = accepted(self.listener.accept(), &self.stop) {
-                admit(stream, &self.clients, &self.handler);
-            }
+        }
+        if let Some(stream) = accepted(listener.accept(), stop) {
+            admit(stream, &clients, handler);
         }
     }
 }

@@ -52,19 +52,12 @@ pub(crate) struct Issuer {
 }
 
 impl Issuer {
-    /// An issuer with the keys of this state directory.
-    pub(crate) fn new(state_dir: PathBuf) -> Self {
-        Self {
-            state_dir,
-            ..Self::default()
-        }
-    }
-
     /// The issuer of this node.
     pub(crate) fn of(daemon: &Daemon) -> Self {
         Self {
             cluster_file: daemon.config_dir().join("twinblk.toml"),
-            ..Self::new(daemon.state_dir().to_owned())
+            state_dir: daemon.state_dir().to_owned(),
+            joins: Arc::default(),
         }
     }
 
