@@ -20,7 +20,7 @@ use crate::state::board::Board;
 use crate::state::daemon::Daemon;
 use crate::workloads::pause_record::Pauses;
 use twinblk_host::rpc::{self, RpcError};
-use twinblk_host::wait::{FOREVER, Wait, fixed};
+use twinblk_host::wait::{FOREVER, Wait};
 use twinblk_net::request::Answers;
 use twinblk_net::wire::Wire;
 
@@ -101,11 +101,10 @@ impl<'a> ForwardedPause<'a> {
             })
         };
         let paused = pause_all(
-            run_dir,
+            daemon,
             &daemon.libvirt(),
             uses,
             Scope::Forwarded,
-            fixed::STOP_PAUSE,
             &mut on_wait,
         );
         paused.map(drop).map_err(refusal)

@@ -15,7 +15,6 @@ pub(crate) mod forwarded;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 use std::{fs, io};
 
 use twinblk_api::{Code, ErrorReport};
@@ -106,30 +105,23 @@ pub(crate) struct NotPaused {
     cause: Cause,
 }
 
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 enum Cause {
+    #[error("neither libvirt nor twinblk has started process {pid}")]
     NoMonitor { pid: i32 },
+    #[error("{}", guest_fault(.0))]
     Hypervisor(Fault),
+    #[error("the pause cannot be recorded in the run directory: {0}")]
     System(io::Error),
+    #[error("libvirt or QEMU has not answered in time")]
     TimedOut,
 }
 
 impl NotPaused {
     pub(crate) fn report(&self, what: String) -> ErrorReport {
-        let cause = match &self.cause {
-            Cause::NoMonitor { pid } => {
-                format!("neither libvirt nor twinblk has started process {pid}")
-            }
-            Cause::Hypervisor(fault) => guest_fault(fault),
-            Cause::System(error) => {
-                format!("the pause cannot be recorded in the run directory: {error}")
-            }
-            Cause::TimedOut => "libvirt or QEMU has not answered in time".to_owned(),
-        };
-        let why = format!(
-            "a guest on {} may get I/O errors, and cannot be paused: {cause}",
-            self.resource
-        );
+        let Self { resource, cause } = self;
+        let why =
+            format!("a guest on {resource} may get I/O errors, and cannot be paused: {cause}");
         Code::GuestNotPaused.error(what, why)
     }
 }
@@ -144,30 +136,22 @@ pub(crate) fn pause_guests(
     // Do not insist on libvirt's answers: the stop waits for each of them, and QEMU's command line usually shows the
     // same settings.
     let libvirt = daemon.libvirt().best_effort();
-    pause_all(
-        daemon.run_dir(),
-        &libvirt,
-        VolumeUse::all(daemon),
-        scope,
-        fixed::STOP_PAUSE,
-        on_wait,
-    )
+    pause_all(daemon, &libvirt, VolumeUse::all(daemon), scope, on_wait)
 }
 
-/// Pauses the guests of `uses` in parallel, within `timeout`. Returns the lock that keeps them paused, or the first
-/// failure.
+/// Pauses the guests of `uses` in parallel, within [`fixed::STOP_PAUSE`]. Returns the lock that keeps them paused, or
+/// the first failure.
 fn pause_all(
-    run_dir: &Path,
+    daemon: &Daemon,
     libvirt: &Libvirt,
     mut uses: Vec<VolumeUse>,
     scope: Scope,
-    timeout: Duration,
     on_wait: &mut dyn FnMut(),
 ) -> Result<Option<fs::File>, NotPaused> {
     if uses.is_empty() {
         return Ok(None);
     }
-    let deadline = Deadline::after(timeout);
+    let (run_dir, deadline) = (daemon.run_dir(), Deadline::after(fixed::STOP_PAUSE));
     let failed = |uses: &[VolumeUse], cause| NotPaused {
         resource: uses[0].resource.name.clone(),
         cause,
