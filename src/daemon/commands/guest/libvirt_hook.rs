@@ -149,13 +149,15 @@ pub(crate) fn refusal_without_daemon(
 
 /// Only the daemon can tell a rescue system from the renamed guest, which would run without fencing.
 fn refusal_of_other_name(resource: &str, domain: &str) -> ErrorReport {
-    let what = format!("twinblk refuses to start {domain}");
     let why = format!(
         "it has a volume of {resource}, whose guest has another name, and twinblkd does not answer"
     );
-    Code::LibvirtActionRefused
-        .error(what, why)
-        .next("try again once the daemon answers")
+    start_refused(domain, why).next("try again once the daemon answers")
+}
+
+/// The error with which twinblk keeps libvirt from starting `domain`.
+pub(crate) fn start_refused(domain: &str, why: String) -> ErrorReport {
+    Code::LibvirtActionRefused.error(format!("twinblk refuses to start {domain}"), why)
 }
 
 /// The state files of the resource's guest, if libvirt is about to boot it. A migration brings its own.
@@ -182,10 +184,9 @@ fn refusal_of_blank_state(
     let part = StatePart::ALL
         .into_iter()
         .find(|part| layout.path(*part).is_some_and(is_missing))?;
-    let what = format!("twinblk refuses to start {domain}");
     let why = format!("this host lacks its {part}, and twinblkd does not answer");
     let next = format!("once the daemon runs: twinadm start {}", resource.name);
-    Some(Code::LibvirtActionRefused.error(what, why).next(next))
+    Some(start_refused(domain, why).next(next))
 }
 
 /// What the daemon needs to know of an operation on a domain with this `definition`.

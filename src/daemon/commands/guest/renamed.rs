@@ -4,10 +4,10 @@
 //! the guest must never start under another name. An administrator who asks for a start is told what to do. A failover
 //! has nobody to ask, and renames the domain back to the name in the table.
 
+use twinblk_api::ErrorReport;
 use twinblk_api::text::quoted;
-use twinblk_api::{Code, ErrorReport};
 
-use super::libvirt_hook::{disk_sockets, has_volume, libvirt_domain};
+use super::libvirt_hook::{disk_sockets, has_volume, libvirt_domain, start_refused};
 use super::state::{GuestState, Transfer};
 use crate::state::daemon::Daemon;
 use crate::state::history::History;
@@ -56,14 +56,11 @@ impl<'a> Renamed<'a> {
     }
 
     pub(crate) fn start_refusal(&self, node: &str, is_primary: bool) -> ErrorReport {
-        let what = format!("twinblk refuses to start {}", self.new);
         let why = format!(
             "it was renamed, and would not be fenced while its guest table says {}",
             self.old
         );
-        Code::LibvirtActionRefused
-            .error(what, why)
-            .next(self.remedy(node, is_primary))
+        start_refused(&self.new, why).next(self.remedy(node, is_primary))
     }
 }
 

@@ -17,7 +17,7 @@ use twinblk_api::text::quoted;
 use twinblk_api::{Code, ErrorReport, Problem, StateLayout, StatePart};
 
 use super::generations::{fetch, restore};
-use super::libvirt_hook::libvirt_domain;
+use super::libvirt_hook::{libvirt_domain, start_refused};
 use super::renamed::take_recorded_name;
 use super::state::Transfer;
 use crate::peer::relay::PeerClient;
@@ -264,6 +264,5 @@ fn report(guest: &Transfer<'_>, refusal: &StartRefusal) -> ErrorReport {
             vec![format!("fix that, then: twinadm start {name}")],
         ),
     };
-    let what = format!("twinblk refuses to start {}", guest.domain);
-    Code::LibvirtActionRefused.error(what, why).steps(steps)
+    start_refused(guest.domain, why).steps(steps)
 }

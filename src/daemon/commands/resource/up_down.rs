@@ -252,14 +252,14 @@ pub(crate) fn check_attachable(local: Local<'_>) -> Result<(), ErrorReport> {
         None if superblock_in(&meta).is_none() => AttachFailure::Engine(AttachError::NoMetadata),
         None => return Ok(()),
     };
-    let report = errors::attach_report(
-        &failure,
-        resource,
-        node,
-        local.node_name(),
-        local.is_primary(),
-    );
-    Err(former_paths::with_advice(local, report))
+    Err(attach_error(local, &failure))
+}
+
+/// Words a failed attach, with advice if the data are at the replica's former paths.
+fn attach_error(local: Local<'_>, failure: &AttachFailure) -> ErrorReport {
+    let (node, name) = (local.daemon.node(), local.node_name());
+    let report = errors::attach_report(failure, local.resource, node, name, local.is_primary());
+    former_paths::with_advice(local, report)
 }
 
 /// The end of the answer to `up`: what has become of an operator's hold on `holder`, and what ends it.
@@ -288,16 +288,14 @@ fn describe_hold(local: Local<'_>, holder: NodeId) -> String {
 
 /// The node on which an operator demoted the resource; until that hold ends no node promotes itself.
 pub(crate) fn held_by(board: &Board, resource: &ResourceConfig) -> Option<NodeId> {
-    board.read(|board| {
-        let view = board.controller_state(resource.id())?.view?;
-        view.held.then_some(view.primary)
-    })
+    let view = board.read(|board| board.view(resource.id()))?;
+    view.held.then_some(view.primary)
 }
 
 /// Whether the voters record, within `Timeout::Peer`, that the hold is over.
 fn is_lifted(local: Local<'_>) -> bool {
     let lifted = local.daemon.wait(Timeout::Peer, |board| {
-        let view = board.known(local.id()).controller.as_ref()?.view?;
+        let view = board.view(local.id())?;
         (!view.held).then_some(())
     });
     lifted.is_some()
@@ -496,14 +494,7 @@ pub(crate) fn attach_disk(
             }
             Err(AttachFailure::Open(error)) if error.is_transient() && busy.pause().is_ok() => {}
             Err(failure) => {
-                let report = errors::attach_report(
-                    &failure,
-                    resource,
-                    daemon.node(),
-                    local.node_name(),
-                    local.is_primary(),
-                );
-                let report = former_paths::with_advice(local, report);
+                let report = attach_error(local, &failure);
                 let has_other_volumes = matches!(
                     failure,
                     AttachFailure::Engine(AttachError::Foreign | AttachError::DeviceTooSmall)
