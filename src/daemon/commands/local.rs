@@ -104,7 +104,7 @@ impl<'a> Local<'a> {
 
     /// The newest view that is known here.
     pub(crate) fn view(self) -> Option<View> {
-        self.read(|known| known.controller.as_ref()?.view)
+        self.read(ResourceBoard::view)
     }
 
     /// The newest snapshot of the engine.

@@ -9,7 +9,7 @@
 //! waits for the peer to record them before it writes to them, before the peer joins `in_sync` (the replicas that the
 //! voters allow to take over), and before a replaced peer gets its vote.
 
-use replicator::types::{ConnectionState, DiskState, ResourceId, Role, View};
+use replicator::types::{ConnectionState, DiskState, ResourceId, Role};
 use twinblk_api::{Code, ErrorReport, TaskKind, TaskList, TaskRequest};
 
 use super::{TaskContext, lock, store};
@@ -122,11 +122,9 @@ fn authority(daemon: &Daemon, theirs: &TaskList, name: &str) -> Authority {
     };
     let (id, peer) = (resource.id(), daemon.peer());
     let standing = daemon.read(|board| {
-        let view = newest_view(board, id);
+        let view = board.view(id);
         Standing {
-            is_primary: board
-                .shard_state(id)
-                .is_some_and(|shard| shard.engine.role == Role::Primary),
+            is_primary: board.engine(id).is_some_and(|it| it.role == Role::Primary),
             is_peer_outdated: view
                 .is_some_and(|view| view.primary != peer && !view.in_sync.contains(peer)),
             follows_peer: theirs.served.get(name) == Some(&true),
@@ -135,13 +133,11 @@ fn authority(daemon: &Daemon, theirs: &TaskList, name: &str) -> Authority {
     standing.authority()
 }
 
-/// The newest view: the voters' agreed record of the Primary and the in-sync replicas.
-fn newest_view(board: &BoardState, id: ResourceId) -> Option<View> {
-    board.controller_state(id)?.view
-}
-
+/// Whether the newest view, the voters' agreed record of the Primary and the in-sync replicas, lists the peer.
 fn is_peer_in_sync(daemon: &Daemon, board: &BoardState, id: ResourceId) -> bool {
-    newest_view(board, id).is_some_and(|view| view.in_sync.contains(daemon.peer()))
+    board
+        .view(id)
+        .is_some_and(|view| view.in_sync.contains(daemon.peer()))
 }
 
 /// Whether the peer is in `in_sync`, or may be once the view that is being decided is known.

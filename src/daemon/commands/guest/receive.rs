@@ -27,8 +27,9 @@ use crate::commands::checks::find_resource;
 use crate::commands::local::Local;
 use crate::commands::{Outcome, done};
 use crate::report::errors::guest_fault;
-use crate::state::board::{Board, BoardState, GuestBoard, GuestShown, Presence};
+use crate::state::board::{BoardState, GuestBoard, GuestShown, Presence};
 use crate::state::daemon::Daemon;
+use crate::state::guest_state::is_heard;
 use crate::state::shards::Shards;
 use crate::state::workload_handle::WorkloadHandle;
 use twinblk_datapath::api::MigrationSide;
@@ -94,11 +95,10 @@ pub(crate) fn receive_guest(
         Err(report) => return answers.send(&Reply::Error(report)),
     };
     let automation = daemon.read(|board| board.automation);
-    let _reception =
-        match begin_reception(&daemon.board, daemon.workloads(), shards, &resource, ticket) {
-            Ok(reception) => reception,
-            Err(why) => return answers.send(&Reply::Error(not_received(daemon, name, why))),
-        };
+    let _reception = match begin_reception(daemon, shards, &resource, ticket) {
+        Ok(reception) => reception,
+        Err(why) => return answers.send(&Reply::Error(not_received(daemon, name, why))),
+    };
     // Wait for any installation of replicated UEFI or TPM files, since QEMU must not open a file that is about to be
     // replaced. No further installation begins while the guest is awaited.
     let guest = resource.guest.as_ref();
@@ -151,13 +151,12 @@ pub(crate) fn set_paused(daemon: &Daemon, name: &str, ticket: u64, paused: bool)
 /// Checks that a guest can be received, has the guest's state machine expect it, and only then lets the data path admit
 /// its QEMU.
 fn begin_reception<'a>(
-    board: &Board,
-    workloads: &'a WorkloadHandle,
+    daemon: &'a Daemon,
     shards: &'a Shards,
     resource: &'a ResourceConfig,
     ticket: u64,
 ) -> Result<Reception<'a>, NotReady> {
-    let id = resource.id();
+    let (id, board, workloads) = (resource.id(), &daemon.board, daemon.workloads());
     if !board.engine(resource, |engine| {
         engine.role != Role::Primary && engine.disk == DiskState::UpToDate
     }) {
@@ -342,8 +341,6 @@ impl MigrationWatch {
         };
         let now = clock::now();
         let waited = now.since(*self.serves_since.get_or_insert(now));
-        let voters = board.node.as_ref().map(|it| &it.voters);
-        let is_heard = voters.is_some_and(|it| it[self.source.index()].seen);
         match incoming.arrival {
             // The volume may lack acknowledged writes, so the guest's memory no longer fits it.
             _ if activation.lossy => true,
@@ -360,7 +357,9 @@ impl MigrationWatch {
             }
             // If the source has died, nobody is left to release the guest, and a new one should boot at once.
             // A source that lives has given up by this time.
-            Arrival::None | Arrival::Awaited => !is_heard || waited >= Timeout::Cluster.get(),
+            Arrival::None | Arrival::Awaited => {
+                !is_heard(board, self.source) || waited >= Timeout::Cluster.get()
+            }
         }
     }
 }

@@ -19,8 +19,8 @@ use twinblk_host::wait::{Timeout, Wait};
 use twinblk_policy::evacuation::{Backlog, may_end_within};
 
 /// Whether the peer may not take the resource over, because it lacks writes.
-pub(super) fn is_peer_behind(board: &BoardState, resource: &ResourceConfig) -> bool {
-    let view = board.controller_state(resource.id()).and_then(|it| it.view);
+pub(crate) fn is_peer_behind(board: &BoardState, resource: &ResourceConfig) -> bool {
+    let view = board.view(resource.id());
     view.is_some_and(|view| view.in_sync != InSync::BOTH)
 }
 

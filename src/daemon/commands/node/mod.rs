@@ -3,7 +3,7 @@
 //! (`reexec`), replacing a lost host or its vote (`replace`, `voter`), and measurements and failover drills.
 
 pub(crate) mod adjust;
-mod await_resyncs;
+pub(crate) mod await_resyncs;
 pub(crate) mod bench_net;
 pub(crate) mod bench_stream;
 pub(crate) mod drain;

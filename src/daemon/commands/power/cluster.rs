@@ -8,12 +8,13 @@
 use std::time::Duration;
 
 use replicator::io::clock;
-use replicator::types::{GuestPhase, InSync};
+use replicator::types::GuestPhase;
 use twinblk_api::text::duration;
 use twinblk_api::{Code, ErrorReport, StopLeftovers, StopPhase};
 
 use super::Power;
 use super::exchange::{exchange, pull};
+use crate::commands::node::await_resyncs::is_peer_behind;
 use crate::commands::{Outcome, done};
 use crate::report::progress::{Progress, SPEAKS_EVERY};
 use crate::state::board::{Board, BoardState};
@@ -183,12 +184,8 @@ fn summary<'a>(
             .next("power the hosts off all the same; both may be needed for the next start")
             .next("or: twinadm cluster start"));
     }
-    let is_degraded = |resource: &&ResourceConfig| {
-        let view = board.controller_state(resource.id()).and_then(|it| it.view);
-        view.is_some_and(|view| view.in_sync != InSync::BOTH)
-    };
     let degraded = resources
-        .filter(is_degraded)
+        .filter(|resource| is_peer_behind(board, resource))
         .map(|resource| resource.name.clone())
         .collect();
     let subject = match has_peer {

@@ -49,6 +49,7 @@ use crate::report::current::brief_status;
 use crate::report::errors::guest_fault;
 use crate::report::progress::Nobody;
 use crate::state::daemon::Daemon;
+use crate::state::replicas::is_target;
 use crate::state::shards::Shards;
 use crate::state::snapshot_board::{SnapshotBoard, SnapshotWork};
 use crate::tasks::claims::Claims;
@@ -253,13 +254,9 @@ impl<'a> Subject<'a> {
 /// know.
 fn up_to_date(engine: &Snapshot) -> [bool; 2] {
     use ReplicationState as State;
-    // These are DRBD's states of a resync target. `VerifyS`, below, is the source of an online verify.
-    let is_target = matches!(
-        engine.replication,
-        State::WFBitMapT | State::SyncTarget | State::PausedSyncT
-    );
-    let own = engine.disk == DiskState::UpToDate && !is_target;
-    // Dirty blocks count against the peer only while the local disk is the good one.
+    let own = engine.disk == DiskState::UpToDate && !is_target(engine);
+    // Dirty blocks count against the peer only while the local disk is the good one. `VerifyS` is DRBD's state
+    // for the source of an online verify.
     let peer = engine.peer_disk == DiskState::UpToDate
         && matches!(engine.replication, State::Established | State::VerifyS)
         && (engine.out_of_sync_blocks == 0 || !own);
