@@ -18,29 +18,17 @@ use twinblk_host::config_editor::ConfigEditor;
 use super::document::{self, Segment};
 use crate::client::local::no_such_resource;
 
-/// A table of the resource with this name.
+/// A table of the resource that a [`ConfigFile`] edits.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Table<'a> {
+pub(crate) enum Table {
     /// `[resource.NAME]`
-    Resource(&'a str),
+    Resource,
     /// `[resource.NAME.guest]`
-    Guest(&'a str),
+    Guest,
     /// `[resource.NAME.service]`
-    Service(&'a str),
+    Service,
     /// The `[[resource.NAME.volume]]` with this `id`.
-    Volume(&'a str, u16),
-}
-
-impl Table<'_> {
-    /// The same table of the resource `name`.
-    fn of(self, name: &str) -> Table<'_> {
-        match self {
-            Self::Resource(_) => Table::Resource(name),
-            Self::Guest(_) => Table::Guest(name),
-            Self::Service(_) => Table::Service(name),
-            Self::Volume(_, id) => Table::Volume(name, id),
-        }
-    }
+    Volume(u16),
 }
 
 /// A configuration file with edits that are not saved yet.
@@ -50,8 +38,8 @@ pub(crate) struct ConfigFile {
     /// The resource as it was read.
     original: ResourceConfig,
     /// The edits for [`Self::save`] to replay: a table with a key and its new value, or with `None` if the table is
-    /// removed. The resource name in each table is blank, so that it borrows nothing.
-    edits: Vec<(Table<'static>, Option<(String, Value)>)>,
+    /// removed.
+    edits: Vec<(Table, Option<(String, Value)>)>,
     /// All valid files, as they were read.
     sources: Vec<SourceFile>,
     /// The index of this file in `sources`.
@@ -104,7 +92,7 @@ impl ConfigFile {
     /// Sets a key, and creates its table if that is missing. An empty list is invalid, so it removes the key.
     pub(crate) fn set(
         &mut self,
-        table: Table<'_>,
+        table: Table,
         key: &str,
         value: impl Into<Value>,
     ) -> Result<(), ErrorReport> {
@@ -113,26 +101,22 @@ impl ConfigFile {
     }
 
     /// Removes a table; returns whether it was there.
-    pub(crate) fn remove_table(&mut self, table: Table<'_>) -> bool {
+    pub(crate) fn remove_table(&mut self, table: Table) -> bool {
         self.edit(table, None).is_some()
     }
 
     /// Records an edit and applies it to the document: sets the key in `entry`, or removes the table if that is `None`.
     /// Returns `None` if the document lacks the place for the edit.
-    fn edit(&mut self, table: Table<'_>, entry: Option<(String, Value)>) -> Option<()> {
-        self.edits.push((table.of(""), entry.clone()));
-        let (Table::Resource(name)
-        | Table::Guest(name)
-        | Table::Service(name)
-        | Table::Volume(name, _)) = table;
+    fn edit(&mut self, table: Table, entry: Option<(String, Value)>) -> Option<()> {
+        self.edits.push((table, entry.clone()));
         let key = |key: &str| Segment::Key(key.to_owned());
-        let mut path = vec![key("resource"), key(name)];
+        let mut path = vec![key("resource"), key(&self.original.name)];
         document::get(&self.document, &path)?;
         match table {
-            Table::Resource(_) => {}
-            Table::Guest(_) => path.push(key("guest")),
-            Table::Service(_) => path.push(key("service")),
-            Table::Volume(_, id) => {
+            Table::Resource => {}
+            Table::Guest => path.push(key("guest")),
+            Table::Service => path.push(key("service")),
+            Table::Volume(id) => {
                 path.push(key("volume"));
                 let volumes = document::get_mut(&mut self.document, &path)?;
                 let found = ids(volumes).position(|other| other == i64::from(id));
@@ -171,8 +155,8 @@ impl ConfigFile {
         let mut now = Self::of_resource(&self.config_dir, name)?;
         for (table, entry) in self.edits {
             match entry {
-                Some((key, value)) => now.set(table.of(name), &key, value)?,
-                None => _ = now.remove_table(table.of(name)),
+                Some((key, value)) => now.set(table, &key, value)?,
+                None => _ = now.remove_table(table),
             }
         }
         let text = now.document.to_string();
@@ -195,7 +179,7 @@ impl ConfigFile {
         let (name, old) = (self.original.name.clone(), self.check()?);
         // Cutting lines takes the comments along, but cannot remove an inline table or dotted keys.
         let cut = without_resource_tables(&self.sources[self.source_index].text, &name);
-        self.remove_table(Table::Resource(&name));
+        self.remove_table(Table::Resource);
         let is_exact = |text: &String| {
             self.sources[self.source_index].text.clone_from(text);
             let new = parse(&self.sources);
@@ -350,10 +334,10 @@ mod tests {
         let (dir, path) = files(&as_saved(WEB));
         let mut file = ConfigFile::of_resource(&dir, "web").unwrap();
         assert_eq!(file.path(), path);
-        file.set(Table::Volume("web", 0), "size", "8MiB").unwrap();
+        file.set(Table::Volume(0), "size", "8MiB").unwrap();
         let disks = per_node([("a", "/x"), ("b", "/y")]);
-        file.set(Table::Volume("web", 1), "disk", disks).unwrap();
-        file.set(Table::Guest("web"), "domain", "a\"]b").unwrap();
+        file.set(Table::Volume(1), "disk", disks).unwrap();
+        file.set(Table::Guest, "domain", "a\"]b").unwrap();
         let guest = file.check().unwrap().resources.remove(1).guest;
         assert_eq!(guest.unwrap().domain, "a\"]b");
         assert!(file.save().unwrap());
@@ -364,8 +348,8 @@ mod tests {
         assert_eq!(fs::read_to_string(&path).unwrap(), as_saved(&wanted));
 
         let mut file = ConfigFile::of_resource(&dir, "web").unwrap();
-        assert!(file.remove_table(Table::Guest("web")) && !file.remove_table(Table::Guest("web")));
-        assert!(file.remove_table(Table::Volume("web", 1)));
+        assert!(file.remove_table(Table::Guest) && !file.remove_table(Table::Guest));
+        assert!(file.remove_table(Table::Volume(1)));
         file.save().unwrap();
         let wanted = WEB.replace("'4MiB'", "\"8MiB\"");
         assert_eq!(fs::read_to_string(&path).unwrap(), as_saved(&wanted));
@@ -376,11 +360,11 @@ mod tests {
         let (dir, _) = files(WEB);
         let mut file = ConfigFile::of_resource(&dir, "db").unwrap();
         let disk = per_node([("a", "/e"), ("b", "/e")]);
-        file.set(Table::Volume("db", 1), "disk", disk).unwrap();
-        file.set(Table::Resource("db"), "priority", 3).unwrap();
+        file.set(Table::Volume(1), "disk", disk).unwrap();
+        file.set(Table::Resource, "priority", 3).unwrap();
         let db = file.check().unwrap().resources.remove(0);
         assert_eq!((db.volumes.len(), db.priority), (2, 3));
-        assert!(file.remove_table(Table::Volume("db", 1)));
+        assert!(file.remove_table(Table::Volume(1)));
         assert_eq!(file.check().unwrap().resources[0].volumes.len(), 1);
     }
 
@@ -389,7 +373,7 @@ mod tests {
         let (dir, path) = files(WEB);
         let edited = |size: &str| {
             let mut file = ConfigFile::of_resource(&dir, "web").unwrap();
-            file.set(Table::Volume("web", 0), "size", size).unwrap();
+            file.set(Table::Volume(0), "size", size).unwrap();
             file
         };
         assert!(!edited("4MiB").save().unwrap());
@@ -407,8 +391,7 @@ mod tests {
         let (dir, path) = files(WEB);
         let edited = [("web", 3), ("db", 4)].map(|(name, priority)| {
             let mut file = ConfigFile::of_resource(&dir, name).unwrap();
-            file.set(Table::Resource(name), "priority", priority)
-                .unwrap();
+            file.set(Table::Resource, "priority", priority).unwrap();
             file
         });
         std::thread::scope(|scope| {

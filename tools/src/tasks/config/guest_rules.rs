@@ -35,8 +35,8 @@ pub(crate) fn replace(
     };
     // `resource.guest` also describes a service (a program that fails over), whose table has another name in the file.
     let table = match own.service {
-        Some(_) => Table::Service(&resource.name),
-        None => Table::Guest(&resource.name),
+        Some(_) => Table::Service,
+        None => Table::Guest,
     };
     let mut file = ConfigFile::of_resource(&context.config_dir, &resource.name)?;
     for (key, names) in [("after", &own.after), ("apart-from", &own.apart_from)] {

@@ -102,8 +102,8 @@ pub(super) fn follow(
     );
     task.perform(&[((), step)], |()| {
         let mut file = ConfigFile::of_resource(&context.config_dir, resource)?;
-        file.set(Table::Guest(resource), "domain", new)?;
-        file.set(Table::Guest(resource), "replicate-state", true)?;
+        file.set(Table::Guest, "domain", new)?;
+        file.set(Table::Guest, "replicate-state", true)?;
         file.save()?;
         for other in &others {
             guest_rules::replace(context, other, old, Some(new))?;

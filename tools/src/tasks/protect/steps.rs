@@ -345,11 +345,10 @@ impl<'a> Executor<'a> {
             super::handoff::keep_off_if_off(self.hosts, resource, uuid)?;
         }
         let mut file = ConfigFile::of_resource(&self.hosts.context.config_dir, resource)?;
-        let table = Table::Guest(resource);
-        file.set(table, "domain", self.facts.domain.name())?;
-        file.set(table, "replicate-state", true)?;
+        file.set(Table::Guest, "domain", self.facts.domain.name())?;
+        file.set(Table::Guest, "replicate-state", true)?;
         if let Some(migration) = migration {
-            file.set(table, "migrate-to", migration.to.as_str())?;
+            file.set(Table::Guest, "migrate-to", migration.to.as_str())?;
         }
         file.save()?;
         apply_resource(self.hosts.context, resource)?;
@@ -370,7 +369,7 @@ impl<'a> Executor<'a> {
     fn unmanage(&self) -> Result<(), ErrorReport> {
         let resource = &self.checkpoint.resource;
         let mut file = ConfigFile::of_resource(&self.hosts.context.config_dir, resource)?;
-        file.remove_table(Table::Guest(resource));
+        file.remove_table(Table::Guest);
         file.save()?;
         apply_resource(self.hosts.context, resource)?;
         for node in [&self.hosts.peer, &self.hosts.here] {

@@ -203,7 +203,7 @@ impl Addition {
     /// The resource's configuration file with the new volume, not yet saved.
     fn file(&self) -> Result<ConfigFile, ErrorReport> {
         let mut file = self.mirrored.file()?;
-        let table = Table::Volume(self.mirrored.name(), self.volume.0);
+        let table = Table::Volume(self.volume.0);
         file.set(table, "size", size_text(self.size))?;
         let [a, b] = &self.disks;
         let disks = [a, b].map(|disk| (disk.node.as_str(), disk.path.as_str()));

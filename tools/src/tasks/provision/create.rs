@@ -55,7 +55,7 @@ pub(crate) fn create(context: &Context, order: &cli::CreateArgs) -> Result<u8, F
             let text = format!("{name}: set prefer = {node} on both nodes");
             task.perform(&[((), text)], |()| {
                 let mut file = ConfigFile::of_resource(&context.config_dir, name)?;
-                file.set(Table::Resource(name), "prefer", node.clone())?;
+                file.set(Table::Resource, "prefer", node.clone())?;
                 file.save()?;
                 Ok(apply_resource(context, name)?)
             })?;

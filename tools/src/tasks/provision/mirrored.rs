@@ -269,7 +269,7 @@ impl Mirrored {
             self.refuse(Code::NoRoom, why)
                 .next("copy its volumes into a new resource")
         })?;
-        file.set(Table::Resource(self.name()), "layout", layout_text(&row))
+        file.set(Table::Resource, "layout", layout_text(&row))
     }
 
     /// Has both nodes extend their metadata for `more` bytes. `volume`, a number and a new size, also extends that
@@ -332,8 +332,7 @@ impl Mirrored {
         for volume in &self.resource.volumes {
             let size = self.size_of(volume.id);
             if size > 0 && volume.size.map(|listed| listed.0) != Some(size) {
-                let table = Table::Volume(self.name(), volume.id.0);
-                file.set(table, "size", size_text(size))?;
+                file.set(Table::Volume(volume.id.0), "size", size_text(size))?;
             }
         }
         Ok(file)

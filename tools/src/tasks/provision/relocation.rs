@@ -134,7 +134,7 @@ pub(crate) fn file_with_paths(
         if old.replicas == volume.replicas {
             continue;
         }
-        let table = Table::Volume(&new.name, volume.id.0);
+        let table = Table::Volume(volume.id.0);
         let replicas = volume.replicas.each_ref();
         let disks = replicas.map(|replica| Some(replica.disk.as_path()));
         file.set(table, "disk", value(disks))?;

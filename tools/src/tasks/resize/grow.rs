@@ -142,8 +142,7 @@ impl<'a> Growth<'a> {
         // The address space as the voters have committed it, without a segment that is only in the files so far.
         let row = mirrored.resource.row().up_to(mirrored.total);
         if self.has_to_grow() {
-            let table = Table::Volume(mirrored.name(), self.volume.0);
-            file.set(table, "size", size_text(self.to))?;
+            file.set(Table::Volume(self.volume.0), "size", size_text(self.to))?;
             // Only the volume at the end of the address space grows in place. Any other needs a new segment there.
             if row.growing() != row.place(self.volume) {
                 mirrored.append_segment(&mut file, self.volume, SegmentKind::Data)?;

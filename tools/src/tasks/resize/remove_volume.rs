@@ -118,7 +118,7 @@ fn remove_by_tombstone(
             DeleteStep::Leave => _ = mirrored.order(removal_request(name.to_owned(), number))?,
             DeleteStep::DeleteFromFiles => {
                 let mut file = ConfigFile::of_resource(&context.config_dir, name)?;
-                file.remove_table(Table::Volume(name, number));
+                file.remove_table(Table::Volume(number));
                 file.save()?;
                 apply::apply_resource(context, name)?;
             }

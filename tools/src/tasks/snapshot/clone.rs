@@ -345,7 +345,7 @@ impl Cloning<'_> {
     }
 
     /// The keys that the file of the source sets, each with its table in the clone.
-    fn options(&self) -> Result<Vec<(Table<'_>, String, Value)>, ErrorReport> {
+    fn options(&self) -> Result<Vec<(Table, String, Value)>, ErrorReport> {
         let file = ConfigFile::of_resource(&self.context.config_dir, self.resource)?;
         let document = std::fs::read_to_string(file.path())
             .and_then(|text| text.parse::<DocumentMut>().map_err(std::io::Error::other))
@@ -356,10 +356,7 @@ impl Cloning<'_> {
         let first =
             volumes.find(|volume| volume.get("id").and_then(Item::as_integer).unwrap_or(0) == 0);
         let mut options = Vec::new();
-        for (table, item) in [
-            (Table::Resource(self.new), own),
-            (Table::Volume(self.new, 0), first),
-        ] {
+        for (table, item) in [(Table::Resource, own), (Table::Volume(0), first)] {
             let keys = item.and_then(Item::as_table_like).into_iter();
             for (key, item) in keys.flat_map(|keys| keys.iter()) {
                 if !NOT_INHERITED.contains(&key)
@@ -374,7 +371,7 @@ impl Cloning<'_> {
 
     /// Writes the inherited options into the clone's file. Some take effect only when a resource comes up, so it is
     /// taken down and up on both hosts.
-    fn configure(&self, options: &[(Table<'_>, String, Value)]) -> Result<(), Failure> {
+    fn configure(&self, options: &[(Table, String, Value)]) -> Result<(), Failure> {
         let (context, force) = (self.context, false);
         let mut file = ConfigFile::of_resource(&context.config_dir, self.new)?;
         for (table, key, value) in options {

@@ -190,7 +190,7 @@ impl Switch<'_> {
                 match action {
                     Action::SetKey => {
                         let mut file = ConfigFile::of_resource(&context.config_dir, name)?;
-                        file.set(Table::Resource(name), "vhost-user", true)?;
+                        file.set(Table::Resource, "vhost-user", true)?;
                         file.save()?;
                         apply_resource(context, name)?;
                     }
