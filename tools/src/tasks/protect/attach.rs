@@ -31,8 +31,8 @@ use crate::tasks::guest::{
     EXPORT_TUNING, Endpoint, libvirt_table, settle, target_after, with_storage,
 };
 use crate::tasks::hosts::Hosts;
-use crate::tasks::provision::{Addition, add_volume, lines_of, substep_context};
-use crate::tasks::task::{self, Intent, Task};
+use crate::tasks::provision::{Addition, add_volume, substep_context};
+use crate::tasks::task::{self, Intent, Task, lines_of};
 
 /// How many names are tried for the disk: `vda` to `vdaz`.
 const TARGETS_MAX: usize = 52;

@@ -54,8 +54,8 @@ use crate::tasks::advice::amend;
 use crate::tasks::guest::fit::{DiskPolicy, removal_notes};
 use crate::tasks::guest::replication::Replication;
 use crate::tasks::hosts::Hosts;
-use crate::tasks::provision::{check_in_pools, lines_of};
-use crate::tasks::task::Task;
+use crate::tasks::provision::check_in_pools;
+use crate::tasks::task::{Task, lines_of};
 use crate::tasks::transport::with_transport_of_other_disks;
 
 /// `guest protect`.

@@ -152,12 +152,6 @@ pub(crate) fn known(
     }
 }
 
-/// The description lines of a plan's steps, for a command that embeds this plan in its own.
-pub(crate) fn lines_of<S>(plan: &[(S, String)]) -> Vec<String> {
-    let lines = plan.iter().flat_map(|(_, text)| text.lines());
-    lines.map(str::to_owned).collect()
-}
-
 /// Whether the resource reaches `goal` within [`SOON`], as `node` sees it.
 fn reaches_goal_soon(context: &Context, node: &str, resource: &str, goal: Goal) -> bool {
     let soon = Context {

@@ -12,12 +12,13 @@ use super::create::Creation;
 use super::mirrored::Mirrored;
 use super::new_volumes::{NewVolume, look_at_place};
 use super::part::meta_len;
-use super::{known, lines_of, plan};
+use super::{known, plan};
 use crate::cli::selector::Selector;
 use crate::cli::{self, Pool};
 use crate::client::wait::Goal;
 use crate::context::{Context, Failure};
 use crate::tasks::resource::await_goal;
+use crate::tasks::task::lines_of;
 
 /// A resource to make on both nodes.
 #[derive(Clone, Debug)]

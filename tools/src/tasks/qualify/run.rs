@@ -102,7 +102,7 @@ impl<'a> Run<'a> {
         let line = format!("[{percent:>2}%{left}] {}: {what}", stage.word());
         self.context.tell(&line);
         // The step is recorded only for display, so an error, as during a daemon restart, is ignored.
-        self.task.execute(&[line], |_| Ok(())).ok();
+        self.task.execute(&[((), line)], |_| Ok(())).ok();
     }
 
     /// Signals that this process is still making progress. Fails after Ctrl-C.

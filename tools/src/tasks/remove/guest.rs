@@ -28,8 +28,8 @@ use crate::tasks::config::apply::{apply_resource, check_resource};
 use crate::tasks::config::guest_rules;
 use crate::tasks::guest::disk::check_name;
 use crate::tasks::hosts::Hosts;
-use crate::tasks::provision::{known, lines_of, quiet_substep_context, request_part};
-use crate::tasks::task::{self, Intent, Task};
+use crate::tasks::provision::{known, quiet_substep_context, request_part};
+use crate::tasks::task::{self, Intent, Task, lines_of};
 use crate::tasks::{disk_guard, snapshot};
 
 /// The key of [`Consent`] in the record.

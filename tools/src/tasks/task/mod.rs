@@ -50,25 +50,6 @@ const TEXT_LEN_MAX: usize = 400;
 /// The tasks of this process, outermost first.
 static RUNNING: Guarded<Vec<Task>> = Guarded::new(Vec::new());
 
-/// A step of a plan.
-pub(crate) trait Step {
-    /// Its lines for a dry run; there may be none.
-    fn describe(&self) -> String;
-}
-
-impl Step for String {
-    fn describe(&self) -> String {
-        self.clone()
-    }
-}
-
-/// An action with its text.
-impl<A> Step for (A, String) {
-    fn describe(&self) -> String {
-        self.1.clone()
-    }
-}
-
 /// What has become of a plan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Executed {
@@ -161,6 +142,12 @@ pub(crate) fn described<A, E>(
 ) -> Result<Vec<(A, String)>, E> {
     let with_text = |step| describe(&step).map(|text| (step, text));
     steps.into_iter().map(with_text).collect()
+}
+
+/// The description lines of a plan's steps, as a dry run prints them.
+pub(crate) fn lines_of<S>(plan: &[(S, String)]) -> Vec<String> {
+    let lines = plan.iter().flat_map(|(_, text)| text.lines());
+    lines.map(str::to_owned).collect()
 }
 
 /// The task of this process on `resource`.
@@ -277,22 +264,17 @@ impl Task {
         }
     }
 
-    /// Carries out a plan, or prints it in a dry run.
-    pub(crate) fn execute<S: Step>(
+    /// Carries out a plan, or prints it in a dry run. Each step is an action with its lines; there may be none.
+    pub(crate) fn execute<A>(
         &self,
-        steps: &[S],
-        mut carry_out: impl FnMut(&S) -> Result<(), Failure>,
+        steps: &[(A, String)],
+        mut carry_out: impl FnMut(&(A, String)) -> Result<(), Failure>,
     ) -> Result<Executed, Failure> {
         if self.context.dry_run {
-            let texts: Vec<_> = steps.iter().map(Step::describe).collect();
-            let lines = texts
-                .iter()
-                .flat_map(|text| text.lines())
-                .map(str::to_owned);
-            return put_plan(&self.context, &lines.collect::<Vec<_>>()).map(Executed::DryRun);
+            return put_plan(&self.context, &lines_of(steps)).map(Executed::DryRun);
         }
-        for step in steps {
-            let title = step.describe().lines().next().map(shortened);
+        for step @ (_, text) in steps {
+            let title = text.lines().next().map(shortened);
             match title.map(|title| self.change(TaskChange::Step(title))) {
                 Some(Err(report)) if report.id == Code::TaskRunning => {
                     return Err(report.into());

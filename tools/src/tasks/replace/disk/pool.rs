@@ -105,7 +105,7 @@ fn replace(
     }
     confirm_working_disk(hosts, &known, &on_node(&old_paths[0]))?;
     task.set_data(&again, &attempt)?;
-    task.execute(&[creation.join("\n")], |text| {
+    task.execute(&[((), creation.join("\n"))], |(_, text)| {
         text.lines().for_each(|line| context.tell(line));
         Ok(missing.make()?)
     })?;
