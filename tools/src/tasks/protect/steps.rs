@@ -141,8 +141,8 @@ impl<'a> Executor<'a> {
         }
         Ok(match step {
             Step::CreateResource(volumes) => {
-                let (new, data_bytes) = self.new_resource(volumes);
-                provision::check_thin_resource(context, &new, &data_bytes)
+                let new = self.new_resource(volumes);
+                provision::check_thin_resource(context, &new)
                     .map_err(|failure| with_advice(failure, &[OTHER_PLACE, OTHER_NAME]))?
                     .join("\n")
             }
@@ -269,17 +269,13 @@ impl<'a> Executor<'a> {
         pools.map(|(node, place)| Pool { node, place }).collect()
     }
 
-    /// The description of the resource to create, and how many bytes the copy will write to each of its volumes.
-    fn new_resource(&self, volumes: &[NewVolume]) -> (NewResource, Vec<u64>) {
-        let both = volumes.iter().map(|new| (new.size_bytes, new.data_bytes));
-        let (sizes, data_bytes) = both.unzip();
-        let new = NewResource {
+    fn new_resource(&self, volumes: &[NewVolume]) -> NewResource {
+        NewResource {
             name: self.checkpoint.resource.clone(),
-            sizes,
+            sizes: volumes.iter().map(|new| new.size_bytes).collect(),
+            data_bytes: volumes.iter().map(|new| new.data_bytes).collect(),
             pools: self.pools(),
-            prefer: None,
-        };
-        (new, data_bytes)
+        }
     }
 
     /// Creates an additional volume, and records that it may be overwritten until the guest is switched to it.
@@ -295,7 +291,7 @@ impl<'a> Executor<'a> {
     /// Creates or completes the resource, and records its data generation, by which a later run recognizes it.
     fn create_resource(&mut self, volumes: &[NewVolume]) -> Result<(), Failure> {
         let context = self.hosts.context;
-        let (new, data_bytes) = self.new_resource(volumes);
+        let new = self.new_resource(volumes);
         let found = self
             .facts
             .resource(&new.name)
@@ -305,7 +301,7 @@ impl<'a> Executor<'a> {
         if found == Some(true) {
             self.check_blank()?;
         }
-        provision::ensure_thin_resource(context, &new, &data_bytes)?;
+        provision::ensure_thin_resource(context, &new)?;
         if found == Some(false) {
             self.check_blank()?;
         }

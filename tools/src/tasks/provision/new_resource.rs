@@ -20,44 +20,38 @@ use crate::context::{Context, Failure};
 use crate::tasks::resource::await_goal;
 use crate::tasks::task::lines_of;
 
-/// A resource to make on both nodes.
+/// A resource to make on both nodes. The node that answers serves it at first.
 #[derive(Clone, Debug)]
 pub(crate) struct NewResource {
     pub(crate) name: String,
     /// Bytes of volumes 0, 1 and so on.
     pub(crate) sizes: Vec<u64>,
+    /// How many bytes of each volume the copy fills.
+    pub(crate) data_bytes: Vec<u64>,
     /// As for `create`; empty: the only volume group of this host.
     pub(crate) pools: Vec<Pool>,
-    /// The preferred node, which also serves it at first; `None`: the node that answers serves it.
-    pub(crate) prefer: Option<String>,
 }
 
 /// Checks that the resource can be made or completed, and returns the steps that are left. Changes nothing.
-/// A copy fills only `data_bytes` of each volume.
 ///
 /// # Errors
 /// If a node is away, the name or a path is taken, or a pool is too small.
 pub(crate) fn check_thin_resource(
     context: &Context,
     new: &NewResource,
-    data_bytes: &[u64],
 ) -> Result<Vec<String>, Failure> {
-    plan_resource(context, new, data_bytes).map(|(_, steps)| steps)
+    plan_resource(context, new).map(|(_, steps)| steps)
 }
 
 /// Makes what is missing of the resource, and serves it. Writes nothing to stdout, and ignores `--dry-run`.
 ///
 /// # Errors
 /// What was refused or failed. What has been made stays, and the same call continues.
-pub(crate) fn ensure_thin_resource(
-    context: &Context,
-    new: &NewResource,
-    data_bytes: &[u64],
-) -> Result<(), Failure> {
+pub(crate) fn ensure_thin_resource(context: &Context, new: &NewResource) -> Result<(), Failure> {
     let context = &super::substep_context(context);
     // Plan quietly, since `check_thin_resource` has printed the warnings already.
     let quiet = super::quiet_substep_context(context);
-    let (mut creation, _) = plan_resource(&quiet, new, data_bytes)?;
+    let (mut creation, _) = plan_resource(&quiet, new)?;
     creation.parts.context = context.clone();
     for step in plan::create(creation.already_exists) {
         creation.carry_out(step)?;
@@ -79,11 +73,7 @@ pub(crate) fn ensure_thin_resource(
 
 /// Checks the resource on both nodes. Returns the creation of its first volume, and the descriptions of all remaining
 /// steps.
-fn plan_resource(
-    context: &Context,
-    new: &NewResource,
-    data_bytes: &[u64],
-) -> Result<(Creation, Vec<String>), Failure> {
+fn plan_resource(context: &Context, new: &NewResource) -> Result<(Creation, Vec<String>), Failure> {
     let (name, count) = (&new.name, new.sizes.len());
     if !(1..=VolumeRow::VOLUMES_MAX).contains(&count) {
         let what = format!("{name} cannot have {count} volumes");
@@ -97,7 +87,7 @@ fn plan_resource(
     let first = cli::Create {
         resource: name.clone(),
         size: new.sizes[0],
-        prefer: new.prefer.clone(),
+        prefer: None,
         pools: new.pools.clone(),
     };
     let creation = Creation::new(context, &first)?;
@@ -108,7 +98,7 @@ fn plan_resource(
     if joined == count {
         return Ok((creation, steps));
     }
-    let volumes = (0..).zip(new.sizes.iter().zip(data_bytes));
+    let volumes = (0..).zip(new.sizes.iter().zip(&new.data_bytes));
     let volumes = volumes.map(|(number, (&size_bytes, &data_bytes))| NewVolume {
         number,
         size_bytes,

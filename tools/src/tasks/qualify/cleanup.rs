@@ -41,8 +41,8 @@ pub(super) fn scratch_resource(hosts: &ClusterUnderTest, pools: &[String; 2]) ->
     NewResource {
         name: NAME.to_owned(),
         sizes: vec![BYTES],
+        data_bytes: vec![BYTES],
         pools: hosts.both().into_iter().zip(pools).map(pool).collect(),
-        prefer: None,
     }
 }
 
@@ -70,8 +70,7 @@ pub(super) fn create(
     }
     let claimed = BTreeMap::from_iter(hosts.both().into_iter().zip(pools));
     task.set_data(POOLS, &claimed)?;
-    let new = scratch_resource(hosts, pools);
-    ensure_thin_resource(&hosts.on(&hosts.node), &new, &[BYTES])
+    ensure_thin_resource(&hosts.on(&hosts.node), &scratch_resource(hosts, pools))
 }
 
 /// Removes everything, and retries for `timeout`, since a host may still be cut off or the guest may be migrating.

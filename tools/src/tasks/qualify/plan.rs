@@ -199,8 +199,7 @@ fn find_site(hosts: &ClusterUnderTest, named: &[Pool]) -> Result<Site, Failure> 
     let pools = [own?, theirs?];
     // The remains of an earlier run would fail this check. They are removed only after the confirmation.
     if !has_remains {
-        let checked = check_thin_resource(&here, &scratch_resource(hosts, &pools), &[BYTES]);
-        checked.map_err(with_other_pool)?;
+        check_thin_resource(&here, &scratch_resource(hosts, &pools)).map_err(with_other_pool)?;
     }
     Ok(Site::Found { pools, has_remains })
 }

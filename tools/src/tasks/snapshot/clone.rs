@@ -204,6 +204,8 @@ impl Cloning<'_> {
             let node = Some(node.clone());
             Some(Pool { node, place })
         });
+        let data =
+            (0..info.volumes.len()).map(|index| info.extents(index).map(|extents| bytes(&extents)));
         let wanted = NewResource {
             name: new.to_owned(),
             sizes: info
@@ -211,16 +213,13 @@ impl Cloning<'_> {
                 .iter()
                 .map(|volume| volume.size_bytes)
                 .collect(),
+            data_bytes: data.collect::<Result<_, _>>()?,
             pools: if pools.is_empty() {
                 pools_of_snapshot.collect()
             } else {
                 pools.to_vec()
             },
-            prefer: None,
         };
-        let data =
-            (0..info.volumes.len()).map(|index| info.extents(index).map(|extents| bytes(&extents)));
-        let data = data.collect::<Result<Vec<_>, _>>()?;
         let mut options = self.options()?;
         // `resync-snapshot` needs LVM, so a clone in a directory does not inherit it.
         let has_directory = wanted.pools.iter().any(|pool| pool.place.starts_with('/'));
@@ -238,7 +237,7 @@ impl Cloning<'_> {
         let mut steps = Vec::new();
         for action in plan(stage, !options.is_empty(), guest.is_some()) {
             let text = match action {
-                Action::Create => check_thin_resource(context, &wanted, &data)?.join("\n"),
+                Action::Create => check_thin_resource(context, &wanted)?.join("\n"),
                 Action::Configure => {
                     let keys: Vec<_> = options.iter().map(|(_, key, _)| key.as_str()).collect();
                     format!("{new}: set {} as for {resource}", keys.join(", "))
@@ -283,7 +282,7 @@ impl Cloning<'_> {
         task.perform(&steps, |action| match action {
             Action::Create => {
                 task.set_data(CREATED_FOR, &info.id)?;
-                ensure_thin_resource(context, &wanted, &data)?;
+                ensure_thin_resource(context, &wanted)?;
                 self.wait(Goal::InSync)
             }
             Action::Configure => self.configure(&options),
