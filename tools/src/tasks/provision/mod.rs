@@ -58,7 +58,10 @@ pub(crate) use disks::run_disks_part;
 pub(crate) use new_resource::{NewResource, check_thin_resource, ensure_thin_resource};
 pub(crate) use new_volumes::{NewVolume, check_volumes, ensure_volume, next_volume};
 pub(crate) use part::{attribute_to_node, part_report, run_part};
-pub(crate) use pool::{check_in_pools, disks_of_volume, first_disk_in, is_in_pool, pool_of};
+pub(crate) use pool::{
+    check_in_pools, check_pool_nodes, disks_of_volume, first_disk_in, is_in_pool, place_named_for,
+    pool_of, pool_text,
+};
 pub(crate) use space::check_place;
 
 /// Long enough for two healthy nodes to connect, and to find that their zeroed disks need no resync.

@@ -132,12 +132,10 @@ pub(super) fn places(
     pools: &[Pool],
     resource: Option<&ResourceConfig>,
 ) -> Result<[Place; 2], ErrorReport> {
-    for node in pools.iter().filter_map(|pool| pool.node.as_deref()) {
-        local::data_node(config, node)?;
-    }
+    check_pool_nodes(config, pools)?;
     let place = |id: NodeId| -> Result<Place, ErrorReport> {
         let node = config.node_name(id);
-        let kind = named_for(pools, node).map(PoolKind::named);
+        let kind = place_named_for(pools, node).map(PoolKind::named);
         let of_first_disk = || PoolKind::holding(&resource?.volumes.first()?.replica(id).disk);
         let kind = kind.or_else(of_first_disk).ok_or_else(|| {
             let what = format!("it is not known where to create the disk of {node}");
@@ -155,8 +153,22 @@ pub(super) fn places(
     Ok([place(NodeId::A)?, place(NodeId::B)?])
 }
 
+/// Refuses a `--pool NODE:PLACE` that names no data node.
+pub(crate) fn check_pool_nodes(config: &Config, pools: &[Pool]) -> Result<(), ErrorReport> {
+    let mut nodes = pools.iter().filter_map(|pool| pool.node.as_deref());
+    nodes.try_for_each(|node| local::data_node(config, node).map(drop))
+}
+
+/// The value of a `--pool` argument, as it is typed.
+pub(crate) fn pool_text(Pool { node, place }: &Pool) -> String {
+    match node {
+        Some(node) => format!("{node}:{place}"),
+        None => place.clone(),
+    }
+}
+
 /// The place that the `--pool` arguments give to `node`.
-fn named_for<'a>(pools: &'a [Pool], node: &str) -> Option<&'a str> {
+pub(crate) fn place_named_for<'a>(pools: &'a [Pool], node: &str) -> Option<&'a str> {
     let own = pools.iter().find(|pool| pool.node.as_deref() == Some(node));
     let pool = own.or_else(|| pools.iter().find(|pool| pool.node.is_none()))?;
     Some(&pool.place)
@@ -171,12 +183,10 @@ pub(crate) fn check_in_pools(
     name: &str,
     volume: Option<u16>,
 ) -> Result<(), ErrorReport> {
-    for node in pools.iter().filter_map(|pool| pool.node.as_deref()) {
-        local::data_node(config, node)?;
-    }
+    check_pool_nodes(config, pools)?;
     for id in [NodeId::A, NodeId::B] {
         let node = config.node_name(id);
-        let Some(pool) = named_for(pools, node) else {
+        let Some(pool) = place_named_for(pools, node) else {
             continue;
         };
         let place = Place::named(node, pool);

@@ -12,9 +12,8 @@ use super::probe::Probe;
 use super::scratch::{self, BYTES, NAME, Presence};
 use super::{failures, guest, obstacles, power_cut};
 use crate::cli::{self, Pool, QualifyStage};
-use crate::client::local::data_node;
 use crate::context::{Context, Failure};
-use crate::tasks::provision::check_thin_resource;
+use crate::tasks::provision::{check_pool_nodes, check_thin_resource, place_named_for, pool_text};
 
 /// The beginning of each command line with which a check advises another run.
 pub(super) const COMMAND: &str = "twinadm qualify";
@@ -151,14 +150,9 @@ impl Plan {
 }
 
 fn command_with(pools: &[Pool]) -> String {
-    pools
-        .iter()
-        .fold(COMMAND.to_owned(), |command, Pool { node, place }| {
-            let pool = node
-                .as_ref()
-                .map_or_else(|| place.clone(), |node| format!("{node}:{place}"));
-            format!("{command} --pool {}", quoted(&pool))
-        })
+    pools.iter().fold(COMMAND.to_owned(), |command, pool| {
+        format!("{command} --pool {}", quoted(&pool_text(pool)))
+    })
 }
 
 /// The requested stages in their fixed order, whatever the order in `--only` is.
@@ -181,10 +175,7 @@ fn stages(arguments: &cli::Qualify) -> Vec<StageName> {
 /// resource has its name.
 fn find_site(hosts: &ClusterUnderTest, named: &[Pool]) -> Result<Site, Failure> {
     let here = hosts.on(&hosts.node);
-    let config = here.load_config()?.config;
-    for node in named.iter().filter_map(|pool| pool.node.as_deref()) {
-        data_node(&config, node)?;
-    }
+    check_pool_nodes(&here.load_config()?.config, named)?;
     let mut has_remains = false;
     for node in hosts.both() {
         match hosts.ask(node, Probe::Scratch(scratch::Probe::Survey))? {
@@ -206,9 +197,8 @@ fn find_site(hosts: &ClusterUnderTest, named: &[Pool]) -> Result<Site, Failure> 
 
 /// The pool for `node`: the one that `--pool` names for it, or else one named for all hosts, or else its default.
 fn pool_on(hosts: &ClusterUnderTest, node: &str, named: &[Pool]) -> Result<String, Failure> {
-    let own = named.iter().find(|pool| pool.node.as_deref() == Some(node));
-    if let Some(pool) = own.or_else(|| named.iter().find(|pool| pool.node.is_none())) {
-        return Ok(pool.place.clone());
+    if let Some(place) = place_named_for(named, node) {
+        return Ok(place.to_owned());
     }
     let pool: Option<String> = hosts.ask(node, Probe::Scratch(scratch::Probe::DefaultPool))?;
     pool.ok_or_else(|| {

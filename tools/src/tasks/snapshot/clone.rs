@@ -28,7 +28,7 @@ use crate::tasks::config::apply::apply_resource;
 use crate::tasks::config::edit::{ConfigFile, Table};
 use crate::tasks::provision::{
     NewResource, answering, check_in_pools, check_thin_resource, ensure_thin_resource, known,
-    pool_of,
+    pool_of, pool_text,
 };
 use crate::tasks::receipt::Receipt;
 use crate::tasks::resource::await_goal;
@@ -132,10 +132,8 @@ fn command_words(arguments: &cli::SnapshotClone) -> Vec<String> {
     let SnapshotName { resource, name } = &arguments.snapshot;
     let words = ["snapshot", "clone", resource, name, &arguments.new];
     let mut words = Vec::from(words.map(str::to_owned));
-    words.extend(arguments.pools.iter().map(|pool| match &pool.node {
-        Some(node) => format!("--pool={node}:{}", pool.place),
-        None => format!("--pool={}", pool.place),
-    }));
+    let pools = arguments.pools.iter().map(pool_text);
+    words.extend(pools.map(|pool| format!("--pool={pool}")));
     words.extend((arguments.decrypt.yes_decrypt).then(|| "--yes-decrypt".to_owned()));
     words.extend(arguments.salvage.then(|| "--salvage".to_owned()));
     words.extend(arguments.guest.iter().map(|name| format!("--guest={name}")));
