@@ -13,12 +13,10 @@ use twinblk_api::{
 };
 
 use super::compare::bytes;
-use super::guest::{self, ClonedGuest, Original};
+use super::guest::{self, ClonedGuest};
 use super::replace::{self, Replacement, Target};
 use super::source::unreadable;
-use super::{
-    Listing, ReplicaPair, Reservation, Source, command, guest_state, list_on, scrub, show,
-};
+use super::{Listing, ReplicaPair, Reservation, Source, command, list_on, scrub, show};
 use crate::cli::selector::Selector;
 use crate::cli::{self, Pool, SnapshotName};
 use crate::client::wait::Goal;
@@ -223,13 +221,14 @@ impl Cloning<'_> {
         let has_directory = wanted.pools.iter().any(|pool| pool.place.starts_with('/'));
         options.retain(|(_, key, _)| key != "resync-snapshot" || !has_directory);
         let derive = |domain| {
-            let original = Original {
-                node: &listing.here,
+            ClonedGuest::derive(
+                context,
+                &config,
+                &listing.here,
                 resource,
                 info,
-                state: guest_state(context, resource, &info.name)?,
-            };
-            ClonedGuest::derive(context, &config, original, (new, domain))
+                (new, domain),
+            )
         };
         let guest = domain.map(derive).transpose()?;
         let mut steps = Vec::new();

@@ -71,35 +71,25 @@ pub(super) struct ClonedGuest {
     pub(super) omitted: Vec<String>,
 }
 
-/// The source of a [`ClonedGuest`]: the snapshot `info` of `resource` on `node`, and the guest state saved in it.
-pub(super) struct Original<'a> {
-    pub(super) node: &'a str,
-    pub(super) resource: &'a str,
-    pub(super) info: &'a SnapshotInfo,
-    pub(super) state: Option<GuestStateReport>,
-}
-
 impl ClonedGuest {
-    /// Builds the definition of the guest `domain` on the clone's resource `new`. Changes nothing.
+    /// Builds the definition of the guest `domain` on the clone's resource `new`, from the guest state in the snapshot
+    /// `info` of `resource` on `node`, which is this host. Changes nothing.
     pub(super) fn derive(
         context: &Context,
         config: &Config,
-        original: Original<'_>,
+        node: &str,
+        resource: &str,
+        info: &SnapshotInfo,
         (new, domain): (&str, &str),
     ) -> Result<Self, ErrorReport> {
-        let Original {
-            node,
-            resource,
-            info,
-            state,
-        } = original;
+        let state = super::guest_state(context, resource, &info.name)?;
         let refused = |why: String| {
             let what = format!("the guest {domain} is not defined");
             Code::GuestStateRefused.error(what, why)
         };
         let unfit = |why: String| refused(why).next("to clone only the disks, leave out --guest");
         let state = state.ok_or_else(|| unfit(format!("the snapshot on {node} has no guest")))?;
-        let libvirt = Libvirt::of(config.node_id(node).and_then(|id| config.node(id))).patient();
+        let libvirt = Libvirt::of(config.node_named(node)).patient();
         // A domain of that name is accepted only if it has the clone's volumes, as after an interrupted run.
         if let Some(present) = if_defined(libvirt.domain(domain).xml(Xml::Next))?
             && !sources(&present).is_ok_and(|all| all.iter().any(|disk| is_export_of(disk, new)))

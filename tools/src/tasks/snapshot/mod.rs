@@ -91,22 +91,17 @@ fn list_on(context: &Context, resource: &str, nodes: &[String]) -> Result<Listin
     Ok(listing)
 }
 
-/// Removes the copies that exist. Returns the nodes that are away.
-pub(crate) fn remove(
-    context: &Context,
-    resource: &str,
-    name: &str,
-) -> Result<Vec<String>, ErrorReport> {
-    let mut away = Vec::new();
+/// Removes the copies that exist, except on a peer that is away.
+fn remove(context: &Context, resource: &str, name: &str) -> Result<(), ErrorReport> {
     let nodes = ReplicaPair::of(context, resource)?.names;
-    for (nr, node) in nodes.into_iter().enumerate() {
-        match remove_on(context, resource, name, &node) {
+    for (nr, node) in nodes.iter().enumerate() {
+        match remove_on(context, resource, name, node) {
             // The first node is this host. Only the peer may be away.
-            Err(report) if nr > 0 && is_away(&report) => away.push(node),
+            Err(report) if nr > 0 && is_away(&report) => {}
             removed => removed?,
         }
     }
-    Ok(away)
+    Ok(())
 }
 
 /// Removes the copy of `node`, if it has one.
