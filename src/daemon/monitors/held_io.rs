@@ -15,7 +15,6 @@
 //! Results are published on the board. The parameter `step` of the closures that do so is the locked board.
 
 use std::collections::BTreeMap;
-use std::sync::mpsc::sync_channel;
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
@@ -38,7 +37,7 @@ use crate::workloads::pause_record::{Pause, Pauses};
 use twinblk_host::config::GuestConfig;
 use twinblk_host::wait::{Deadline, Timeout, Wait, within};
 use twinblk_os::log::message_ids;
-use twinblk_os::threads::{STACK_LEN, in_parallel, spawn_named};
+use twinblk_os::threads::{in_parallel, in_pool};
 use twinblk_policy::guests::condition::Condition;
 use twinblk_policy::held_io::{Facts, PAUSE_AFTER, PAUSE_TIME_MAX, Step, next_step};
 
@@ -275,13 +274,10 @@ impl Monitor for HeldIoMonitor {
         if !due.is_empty() {
             // Ask from another thread. The disk that hangs may also hold `virsh`, and no timeout covers the start of a
             // program.
-            let (pauses, (done, ended)) = (Pauses::of(node.daemon.run_dir()), sync_channel(1));
-            let request = move || {
-                request_pauses(&pauses, &due);
-                done.send(()).ok()
-            };
-            spawn_named("held-io", STACK_LEN, request).ok();
-            Wait::new(PAUSE_TIME_MAX).recv(&ended).known();
+            let pauses = Pauses::of(node.daemon.run_dir());
+            for ended in in_pool("held-io", 1, [move || request_pauses(&pauses, &due)]) {
+                Wait::new(PAUSE_TIME_MAX).recv(&ended).known();
+            }
         }
     }
 }

@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::path::{Path, PathBuf};
-use std::sync::mpsc::{Receiver, sync_channel};
+use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
 use replicator::io::clock;
@@ -17,7 +17,7 @@ use replicator::types::Instant;
 use twinblk_api::{Code, PoolKind, PoolStatus};
 use twinblk_host::pools;
 use twinblk_host::wait::{Answer, Deadline, Timeout, Wait};
-use twinblk_os::threads::{STACK_LEN, spawn_named};
+use twinblk_os::threads::in_pool;
 use twinblk_policy::pool_space::PoolWatch;
 
 use super::scheduler::{Monitor, Node};
@@ -76,13 +76,9 @@ impl Source {
     }
 
     fn start(&mut self, disks: Vec<PathBuf>, now: Instant) {
-        let (sender, receiver) = sync_channel(1);
-        (self.disks, self.asked_at, self.running) = (disks.clone(), now, Some(receiver));
+        (self.disks, self.asked_at) = (disks.clone(), now);
         // If the thread does not start, its channel closes, which `collect` reports.
-        spawn_named("pool-read", STACK_LEN, move || {
-            sender.send(pools::read(&disks)).ok()
-        })
-        .ok();
+        self.running = in_pool("pool-read", 1, [move || pools::read(&disks)]).pop();
     }
 
     /// Takes the result of the running reading, if it comes within `time`.
@@ -220,6 +216,8 @@ impl Monitor for PoolMonitor {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::mpsc::sync_channel;
+
     use super::*;
 
     fn source(name: &str, kind: PoolKind, promised: u64) -> Source {

@@ -11,8 +11,6 @@ use std::net::IpAddr;
 use std::os::fd::AsFd;
 use std::time::Duration;
 
-use nix::errno::Errno;
-use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use replicator::io::clock;
 use replicator::types::Instant;
 use ring::rand::{SecureRandom, SystemRandom};
@@ -21,6 +19,7 @@ use super::scheduler::{Monitor, Node};
 use crate::state::board::{Publisher, subject};
 use crate::state::daemon::Daemon;
 use echo::{Echo, Token};
+use twinblk_os::polling::await_input;
 use twinblk_quorum::controller::placement::reach::{ROUND, Target};
 
 /// Pings all addresses once in each round.
@@ -121,11 +120,10 @@ impl Pinger {
             }
         }
         let mut silent: Vec<_> = self.targets.iter().map(Target::address).collect();
-        while !silent.is_empty() {
-            let left = ROUND.saturating_sub(clock::now().since(begin));
-            if left.is_zero() || !self.wait(left) {
-                break;
-            }
+        let end = begin.plus(ROUND);
+        while !silent.is_empty() && clock::now() < end {
+            let sockets = self.sockets.iter().map(|echo| echo.socket.as_fd());
+            await_input(sockets, Some(end));
             for address in self.sockets.iter().flat_map(|echo| echo.answers(&token)) {
                 silent.retain(|other| *other != address);
             }
@@ -136,17 +134,6 @@ impl Pinger {
             is_news |= target.note(!silent.contains(&target.address()), now);
         }
         is_news
-    }
-
-    /// Waits for a packet. `false` if none has come in time.
-    fn wait(&self, timeout: Duration) -> bool {
-        let sockets = self.sockets.iter().map(|echo| echo.socket.as_fd());
-        let mut waited = Vec::from_iter(sockets.map(|fd| PollFd::new(fd, PollFlags::POLLIN)));
-        let timeout = PollTimeout::try_from(timeout).unwrap_or(PollTimeout::ZERO);
-        match poll(&mut waited, timeout) {
-            Ok(ready) => ready > 0,
-            Err(error) => error == Errno::EINTR,
-        }
     }
 
     fn publish(&self, publisher: &Publisher<subject::Ping>) {

@@ -14,7 +14,6 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use nix::sys::stat::{major, minor};
 use replicator::io::clock;
 use replicator::types::{Instant, ResourceId};
 use twinblk_api::{GrowthRequest, Job, SnapshotKind, SnapshotRoom};
@@ -26,6 +25,7 @@ use crate::state::board::BoardState;
 use crate::state::daemon::Daemon;
 use twinblk_host::lvm::Volume;
 use twinblk_host::snapshot::{named, resync};
+use twinblk_host::sysfs;
 
 /// How often the kernel's counters are read.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
@@ -180,7 +180,7 @@ impl Watch {
     /// An upper bound of the bytes that writes to the origin have made a snapshot copy, since the origin was activated.
     fn written(&self) -> Option<u64> {
         let device = fs::metadata(&self.origin).ok()?.rdev();
-        let path = format!("/sys/dev/block/{}:{}/stat", major(device), minor(device));
+        let path = sysfs::place_of(device).join("stat");
         written_by_stat(&fs::read_to_string(path).ok()?, self.write_overhead)
     }
 }

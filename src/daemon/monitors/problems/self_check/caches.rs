@@ -27,9 +27,7 @@ pub(super) fn unflushed(daemon: &Daemon) -> Vec<Problem> {
         Vec::from_iter(devices.flat_map(|open| open.disks.iter().copied().chain([open.meta])))
     });
     open.extend(fs::metadata(daemon.state_dir()).map(|dir| DiskNumber::of(&dir)));
-    let devices = BTreeSet::from_iter(open.into_iter().map(|disk| match disk {
-        DiskNumber::File { device, .. } | DiskNumber::BlockDevice(device) => device,
-    }));
+    let devices = BTreeSet::from_iter(open.into_iter().map(DiskNumber::device));
     let found = devices
         .iter()
         .flat_map(|device| unflushed_below(&sysfs(*device)));
