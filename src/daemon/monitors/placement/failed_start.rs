@@ -24,7 +24,7 @@ use crate::peer::view::PeerView;
 use crate::report::decisions::note_local;
 use crate::report::errors::names_of;
 use crate::report::refusals::Names;
-use crate::state::board::{BoardState, MoveBackStatus};
+use crate::state::board::{BoardState, GuestShown, MoveBackStatus};
 use crate::state::replicas::serves;
 use twinblk_datapath::snapshot::ShardSnapshot;
 use twinblk_host::config::{GuestConfig, ResourceConfig, service_of};
@@ -252,13 +252,8 @@ fn attempt(
     // `shown` is the guest's last published status. One from an earlier activation does not count any more.
     let shown = guest.shown.as_ref();
     let shown = shown.filter(|shown| shown.activation == activation.number);
-    let check = GuestCheck {
-        runs: shown.is_some_and(|shown| shown.runs),
-        writes_to_overlay: shown.is_some_and(|shown| shown.writes_to_overlay()),
-        off_by_hand: shown.is_some_and(|shown| shown.off_by_hand),
-        given_up: shown.and_then(|shown| shown.given_up.clone()),
-    };
-    Some((activation.taken, history.judge(check, now)))
+    let attempt = history.judge(shown.unwrap_or(&GuestShown::default()), now);
+    Some((activation.taken, attempt))
 }
 
 /// The trial after one check on the Primary. `writes_to_overlay` says that the guest writes to a local file on top of
@@ -271,29 +266,20 @@ fn remember(old: &Trial, arrived: bool, attempt: &Attempt, writes_to_overlay: bo
     trial
 }
 
-/// What one check finds about a guest whose volume is served here.
-struct GuestCheck {
-    runs: bool,
-    /// It writes to a file of this host instead of the volume.
-    writes_to_overlay: bool,
-    off_by_hand: bool,
-    given_up: Option<String>,
-}
-
 impl GuestHistory {
     /// Classifies the guest's start by this check and the earlier ones: running, given up, off on purpose, or still
     /// open.
-    fn judge(&mut self, check: GuestCheck, now: Instant) -> Attempt {
+    fn judge(&mut self, shown: &GuestShown, now: Instant) -> Attempt {
         let since = |is_so: bool, old| is_so.then(|| earliest(old, Some(now))).flatten();
-        self.runs_since = since(check.runs, self.runs_since);
-        self.off_since = since(check.off_by_hand, self.off_since);
+        self.runs_since = since(shown.runs, self.runs_since);
+        self.off_since = since(shown.off_by_hand, self.off_since);
         let lasts =
             |since: Option<Instant>, long| since.is_some_and(|since| now.since(since) >= long);
-        match check.given_up {
-            _ if check.runs => Attempt::Runs {
-                settled: check.writes_to_overlay || lasts(self.runs_since, SETTLED),
+        match &shown.given_up {
+            _ if shown.runs => Attempt::Runs {
+                settled: shown.writes_to_overlay() || lasts(self.runs_since, SETTLED),
             },
-            Some(why) => Attempt::GivenUp(why),
+            Some(why) => Attempt::GivenUp(why.clone()),
             None if lasts(self.off_since, OFF_DELIBERATELY_AFTER) => Attempt::Off,
             None => Attempt::Open,
         }
@@ -376,26 +362,26 @@ fn describe_way_back(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use twinblk_policy::guests::Fault;
 
     /// Story: `reboot` on kvm-a. libvirt shuts the guests down first, one after the other; then the volumes are
     /// handed to kvm-b, which cannot start one of the guests. That one goes back, as after a power cut. A guest
     /// that was off for the whole evening does not.
     #[test]
     fn a_guest_that_went_down_with_its_host_is_one_that_ran_there() {
-        let check = |runs| GuestCheck {
+        let check = |runs| GuestShown {
             runs,
-            writes_to_overlay: false,
             off_by_hand: !runs,
-            given_up: None,
+            ..GuestShown::default()
         };
         for (minutes, ran) in [(25, true), (31, false)] {
             let (mut history, mut trial) = (GuestHistory::default(), Trial::default());
             let begin = Instant(1);
-            trial = trial.after(false, &history.judge(check(true), begin));
+            trial = trial.after(false, &history.judge(&check(true), begin));
             assert!(trial.ran);
             for second in 0..=minutes * 60 {
                 let now = begin.plus(Duration::from_secs(second));
-                trial = trial.after(false, &history.judge(check(false), now));
+                trial = trial.after(false, &history.judge(&check(false), now));
             }
             assert_eq!(trial.ran, ran, "{minutes}");
         }
@@ -427,14 +413,17 @@ mod tests {
     #[test]
     fn a_guest_that_wrote_to_a_snapshots_file_here_is_not_given_back() {
         for writes_to_overlay in [false, true] {
-            let check = GuestCheck {
+            let overlay = Fault::BypassesReplication {
+                target: "vda".to_owned(),
+                file: "/images/web.b".to_owned(),
+            };
+            let check = GuestShown {
                 runs: true,
-                writes_to_overlay,
-                off_by_hand: false,
-                given_up: None,
+                astray: writes_to_overlay.then_some(overlay),
+                ..GuestShown::default()
             };
             let came = Trial::default().after(true, &Attempt::Open);
-            let trial = came.after(false, &GuestHistory::default().judge(check, Instant(1)));
+            let trial = came.after(false, &GuestHistory::default().judge(&check, Instant(1)));
             assert_eq!(trial.came, !writes_to_overlay);
         }
     }
