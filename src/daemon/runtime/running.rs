@@ -728,7 +728,7 @@ fn shard_setup(
         cluster: settings.cluster,
         listeners,
         peer_addresses,
-        silent_paths: Arc::clone(node.shards.silent_paths()),
+        silent_paths: Arc::clone(&node.shards.silent_paths),
         lease_changes: Arc::clone(&node.daemon.resources().lease_changes),
         isolation: Arc::clone(&node.isolation),
         boot_id: settings.boot_id,

@@ -12,14 +12,13 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-use replicator::types::{Instant, ResourceId, View};
+use replicator::types::{Instant, ResourceId};
 
 use super::board::{Publisher, Step, subject};
 use super::snapshots::Question;
 use crate::state::counters::Tally;
 use twinblk_datapath::snapshot::ShardSnapshot;
 use twinblk_os::state_file::{Format, Kind, StateFile};
-use twinblk_quorum::controller::Evidence;
 
 /// Publishes the reports of all shards.
 pub(crate) struct EngineStatus(Publisher<subject::Engines>);
@@ -113,23 +112,6 @@ impl EngineStatus {
         if !times.is_empty() {
             client_errors_file(run_dir).write(&times).ok();
         }
-    }
-
-    /// Begins to time a failover for the metrics. `evidence` is why the peer counts as gone, and `silent` is how long
-    /// ago it was last heard.
-    pub(crate) fn count_takeover(
-        &self,
-        id: ResourceId,
-        evidence: Evidence,
-        silent: Option<Duration>,
-        now: Instant,
-    ) {
-        self.update_tally(id, |tally| tally.begin_takeover(evidence, silent, now));
-    }
-
-    /// Records that this node has become Primary, which ends the timing of a failover.
-    pub(crate) fn count_activation(&self, id: ResourceId, view: &View, now: Instant) {
-        self.update_tally(id, |tally| tally.note_activated(view, now));
     }
 }
 

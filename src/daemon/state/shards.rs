@@ -22,8 +22,9 @@ pub(crate) struct Shards {
     pub(crate) attachments: Attachments,
     pub(crate) engines: EngineStatus,
     pub(crate) path_grades: Arc<PathGrades>,
+    /// A bit for each address of this node that the peer's heartbeats no longer reach, although they reach others.
+    pub(crate) silent_paths: Arc<AtomicU8>,
     running: OnceLock<Arc<dyn ShardHandle>>,
-    silent_paths: Arc<AtomicU8>,
 }
 
 impl Shards {
@@ -44,11 +45,6 @@ impl Shards {
 
     pub(crate) fn get(&self) -> Option<&Arc<dyn ShardHandle>> {
         self.running.get()
-    }
-
-    /// A bit for each address of this node that the peer's heartbeats no longer reach, although they reach others.
-    pub(crate) fn silent_paths(&self) -> &Arc<AtomicU8> {
-        &self.silent_paths
     }
 
     /// Has the shards read again what they share with other threads.

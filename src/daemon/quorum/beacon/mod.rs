@@ -643,10 +643,12 @@ impl Beacon {
             } => {
                 let peer = self.handles.daemon.peer();
                 let silent = self.controller.node_snapshot(now).voters[peer.index()].last_seen;
-                engines.count_takeover(*resource, *evidence, silent, now);
+                engines.update_tally(*resource, |tally| {
+                    tally.begin_takeover(*evidence, silent, now)
+                });
             }
             ControllerEvent::Activated { resource, view } => {
-                engines.count_activation(*resource, view, now);
+                engines.update_tally(*resource, |tally| tally.note_activated(view, now));
             }
             _ => {}
         }
@@ -704,7 +706,7 @@ impl Beacon {
         let shards = &self.handles.shards;
         if let Some(shard) = shards.get().filter(|_| node.is_data()) {
             let silent = seen.voters[node.peer().index()].paths_silent;
-            if shards.silent_paths().swap(silent, Ordering::AcqRel) != silent {
+            if shards.silent_paths.swap(silent, Ordering::AcqRel) != silent {
                 shard.wake();
             }
         }
