@@ -40,7 +40,7 @@ use crate::Program;
 use crate::runtime::args::Flags;
 use crate::runtime::running::{End, failed, notify_ready};
 use crate::runtime::start::{Failure, NodeFiles, begin_process, program_path};
-use twinblk_host::config::{FurtherCluster, LogConfig, LogTarget};
+use twinblk_host::config::{FurtherCluster, LogConfig};
 use twinblk_host::wait::Timeout;
 use twinblk_os::polling::await_input;
 use twinblk_os::threads::are_gone;
@@ -56,10 +56,7 @@ pub(super) fn run(flags: &Flags) -> Result<End, Failure> {
     };
     let log = match &first {
         Ok(files) => files.checked.config.log.clone(),
-        Err(_) => LogConfig {
-            level: "info".to_owned(),
-            target: LogTarget::Auto,
-        },
+        Err(_) => LogConfig::default(),
     };
     let (signals, _log) = begin_process(Program::Arbitrator, &log)?;
     let shared = Arc::new(Shared::new().map_err(failed("eventfd"))?);

@@ -135,7 +135,7 @@ impl Handles {
                 PlacementFile::open(state_dir, &config.resources),
             ),
             Program::Arbitrator => (
-                History::in_memory(),
+                History::default(),
                 AutomationFile::default(),
                 PlacementFile::default(),
             ),

@@ -47,8 +47,8 @@ type Attached = Result<ReplicaId, AttachFailure>;
 /// Tracks these steps for all resources.
 pub(crate) struct Attachments {
     publisher: Publisher<subject::Attachments>,
-    /// `None` on an arbitrator.
-    detached: Option<Box<Stored<BTreeSet<String>>>>,
+    /// It has no file on an arbitrator.
+    detached: Stored<BTreeSet<String>>,
 }
 
 impl Attachments {
@@ -59,24 +59,21 @@ impl Attachments {
         let open = |dir| Stored::open(DETACHED.at(dir, "detached.json"), BTreeSet::new);
         Self {
             publisher,
-            detached: state_dir.map(open).map(Box::new),
+            detached: state_dir.map(open).unwrap_or_default(),
         }
     }
 
     /// Whether only a command may attach the replica of this resource.
     pub(crate) fn is_detached(&self, name: &str) -> bool {
-        self.detached
-            .as_ref()
-            .is_some_and(|names| names.get().contains(name))
+        self.detached.get().contains(name)
     }
 
     /// Durably records whether an operator has detached the replica. If the write fails, [`Self::save`] repeats it.
     pub(crate) fn set_detached(&self, name: &str, is_detached: bool) {
-        let is_change = self.is_detached(name) != is_detached;
-        let Some(names) = self.detached.as_ref().filter(|_| is_change) else {
+        if self.is_detached(name) == is_detached {
             return;
-        };
-        let stored = names.update(|names| match is_detached {
+        }
+        let stored = self.detached.update(|names| match is_detached {
             true => names.insert(name.to_owned()),
             false => names.remove(name),
         });
@@ -87,9 +84,7 @@ impl Attachments {
 
     /// Repeats a write of [`Self::set_detached`] that has failed, and returns whether none is left.
     pub(crate) fn save(&self) -> bool {
-        self.detached
-            .as_ref()
-            .is_none_or(|names| names.save().is_ok())
+        self.detached.save().is_ok()
     }
 
     /// Shows a resource as running before it is added, because it was up before this process started.

@@ -34,7 +34,8 @@ enum Request {
     Stop(SyncSender<()>),
 }
 
-/// The decisions of all resources.
+/// The decisions of all resources. `History::default()` keeps them in memory only.
+#[derive(Default)]
 pub(crate) struct History {
     rings: Guarded<BTreeMap<ResourceId, VecDeque<HistoryEntry>>>,
     /// The names of the resources in the history files. A resource may no longer be configured, and the daemon's quorum
@@ -44,18 +45,9 @@ pub(crate) struct History {
 }
 
 impl History {
-    /// A history in memory only: for tests, and if the state directory takes no file.
-    pub(crate) fn in_memory() -> Self {
-        Self {
-            rings: Guarded::default(),
-            names: BTreeMap::new(),
-            disk: None,
-        }
-    }
-
     /// Reads what earlier processes wrote into `dir`, and continues the file there.
     pub(crate) fn open(dir: &Path) -> Self {
-        let mut history = Self::in_memory();
+        let mut history = Self::default();
         match HistoryFile::open(dir).and_then(|(file, lines)| Ok((start(file)?, lines))) {
             Ok((disk, lines)) => {
                 for line in lines {
@@ -173,7 +165,7 @@ mod tests {
 
     #[test]
     fn the_newest_are_kept_and_it_is_said_that_there_were_more() {
-        let history = History::in_memory();
+        let history = History::default();
         let resource = ResourceId(7);
         assert_eq!(history.newest(resource, 9), (Vec::new(), false));
         for nr in 0..ENTRIES_MAX as u64 + 10 {
