@@ -7,11 +7,11 @@
 
 use std::path::Path;
 
-use replicator::io::clock;
 use serde::{Deserialize, Serialize};
 use twinblk_api::text::quoted;
 use twinblk_api::{Code, ErrorReport, UnusedFile};
 
+use crate::state::placement::this_boot;
 use twinblk_host::config::{self, Diagnostic, Earlier, FileKind, RefusedFile, SourceFile, Usable};
 use twinblk_os::state_file::{Format, Kind, OnDamage, OnFull};
 
@@ -37,7 +37,7 @@ impl Record {
 
     /// Whether a daemon has written it since this host booted.
     pub(crate) fn is_of_this_boot(&self) -> bool {
-        Some(&self.boot_id) == boot_id().as_ref()
+        Some(&self.boot_id) == this_boot().as_ref()
     }
 
     /// Loads the configuration of `config_dir`.
@@ -73,7 +73,7 @@ impl Record {
         let mut files: Vec<_> = files.map(|it| (it.path.clone(), it.text.clone())).collect();
         files.sort();
         Self {
-            boot_id: boot_id().unwrap_or_default(),
+            boot_id: this_boot().unwrap_or_default(),
             files,
         }
     }
@@ -90,10 +90,6 @@ impl Record {
             file.remove().ok();
         }
     }
-}
-
-fn boot_id() -> Option<String> {
-    clock::boot_id().ok().map(|id| format!("{id:032x}"))
 }
 
 /// The files that are refused or ignored, for the status.

@@ -8,6 +8,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use super::lease_margin::PROFILES;
 use twinblk_host::config::TimingProfile;
 use twinblk_os::state_file::{Format, Kind, OnDamage, OnFull, StateFile};
 use twinblk_quorum::controller::Timing;
@@ -22,8 +23,7 @@ const KIND: Kind<TimingProfile> = Kind::new(
 );
 
 fn parse(text: &str) -> Option<TimingProfile> {
-    use TimingProfile::{Default, Fast, Relaxed};
-    [Fast, Default, Relaxed]
+    PROFILES
         .into_iter()
         .find(|profile| profile.word() == text.trim_end())
 }

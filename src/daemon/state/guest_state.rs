@@ -1,7 +1,7 @@
 //! Publishes whether both hosts have a guest's current definition, UEFI variables and TPM state.
 //!
 //! These files are not on the replicated volume, so the Primary transfers them separately. The result goes to the
-//! board, the daemon's shared state, for `status`. The two queries at the end read from the board which node has the
+//! board, the daemon's shared state, for `status`. The queries at the end read from the board which node has the
 //! newest state, and whether a node's heartbeats arrive.
 //!
 //! A [`Publisher`] is the exclusive right to write some fields of the board. Its `publish` runs a closure as one
@@ -12,7 +12,7 @@ use std::path::PathBuf;
 use replicator::types::{NodeId, ResourceId, ViewNumber};
 use twinblk_api::Problem;
 
-use super::board::{BoardState, Publisher, subject};
+use super::board::{BoardState, Probed, Publisher, subject};
 
 /// The result of the last transfer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -74,4 +74,11 @@ pub(crate) fn primary_of(board: &BoardState, resource: ResourceId) -> Option<(Vi
 
 pub(crate) fn is_heard(board: &BoardState, node: NodeId) -> bool {
     (board.node.as_ref()).is_some_and(|own| own.voters[node.index()].seen)
+}
+
+/// What the probes have found on the nodes that are heard. A silent host's findings are stale: its guest may run here
+/// by now, and have the same problem.
+pub(crate) fn probes_of_heard(board: &BoardState) -> impl Iterator<Item = &Probed> {
+    let probed = board.probed.iter();
+    probed.filter_map(|(node, probed)| is_heard(board, *node).then_some(probed))
 }

@@ -27,7 +27,7 @@ const GAPS_MIN: u64 = 10_000;
 const NARROW_PERCENT: u32 = 30;
 
 /// From the fastest to the slowest.
-const PROFILES: [TimingProfile; 3] = [
+pub(super) const PROFILES: [TimingProfile; 3] = [
     TimingProfile::Fast,
     TimingProfile::Default,
     TimingProfile::Relaxed,
@@ -70,13 +70,7 @@ impl LeaseMargin {
             Some((newest, least)) if *newest == hour => *least = left.min(*least),
             _ => self.least.push_back((hour, left)),
         }
-        while self
-            .least
-            .front()
-            .is_some_and(|(old, _)| old + HOURS < hour)
-        {
-            self.least.pop_front();
-        }
+        self.least.retain(|(old, _)| old + HOURS >= hour);
         if until > self.newest {
             self.newest = until;
             let gap = until.since(before);

@@ -320,7 +320,8 @@ impl Records {
     }
 }
 
-fn this_boot() -> Option<String> {
+/// The id of this boot of the host, as state files record it.
+pub(crate) fn this_boot() -> Option<String> {
     clock::boot_id().ok().map(|id| format!("{id:032x}"))
 }
 

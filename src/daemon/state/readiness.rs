@@ -8,7 +8,7 @@ use twinblk_api::{Code, Problem, ReadinessReport};
 
 use super::board::{Board, BoardState, Presence};
 use super::daemon::Daemon;
-use super::guest_state::is_heard;
+use super::guest_state::probes_of_heard;
 use twinblk_os::state_file::{Format, Kind, OnDamage, OnFull, StateFile};
 
 /// The readiness problems of all resources that are up here, followed by those that only the peer has found.
@@ -19,12 +19,7 @@ pub(crate) fn problems(board: &BoardState) -> Vec<&Problem> {
         .filter(|known| known.presence == Presence::Running);
     let reports = up.map(|known| &known.guest.readiness);
     let mut all: Vec<_> = reports.flat_map(problems_in).collect();
-    // A silent host's findings are stale: its guest may run here by now, and have the same problem.
-    let heard = board
-        .probed
-        .iter()
-        .filter(|(node, _)| is_heard(board, **node));
-    for theirs in heard.flat_map(|(_, probed)| &probed.readiness) {
+    for theirs in probes_of_heard(board).flat_map(|probed| &probed.readiness) {
         if all.iter().all(|own| own.what != theirs.what) {
             all.push(theirs);
         }

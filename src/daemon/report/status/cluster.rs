@@ -16,7 +16,7 @@ use twinblk_api::{
 use super::{Moment, StatusContext};
 use crate::report::exits;
 use crate::state::board::BoardState;
-use crate::state::guest_state::is_heard;
+use crate::state::guest_state::probes_of_heard;
 use crate::state::{health, readiness};
 use twinblk_quorum::controller::placement::reach::Target;
 
@@ -60,7 +60,7 @@ pub(super) fn cluster_status(
             // Disks that keep failing, which the daemon therefore no longer reattaches automatically.
             .chain(resources().filter_map(|known| known.returns.left_out.as_deref()))
             .chain(readiness::problems(board))
-            .chain(alarms_of_peer(board))
+            .chain(probes_of_heard(board).flat_map(|probed| &probed.alarms))
             .cloned()
             .chain(context.resources.iter().filter_map(stays_off))
             .chain(super::guest::silent_libvirt(context, board))
@@ -116,13 +116,6 @@ pub(super) fn cluster_status(
         nbd_certificate: (board.certificate_valid.as_ref())
             .map(|valid| CertificateStatus::new(valid, moment.unix_millis)),
     }
-}
-
-/// The alarms that other nodes have reported. They are dropped when a node's heartbeats stop, since nothing is known
-/// about a silent host.
-fn alarms_of_peer(board: &BoardState) -> impl Iterator<Item = &Problem> {
-    let heard = board.probed.iter().filter(|(id, _)| is_heard(board, **id));
-    heard.flat_map(|(_, probed)| &probed.alarms)
 }
 
 /// Whether `problem` reports half-written volumes of a resource that has been removed. It is hidden, since its advice
