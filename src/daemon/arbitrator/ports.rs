@@ -56,13 +56,8 @@ impl Ports {
 pub(super) fn ports_of<'c>(
     clusters: impl Iterator<Item = &'c Arc<Cluster>>,
 ) -> BTreeMap<SocketAddr, Arc<Port>> {
-    let mut ports = BTreeMap::new();
-    for port in clusters.flat_map(|cluster| &cluster.ports) {
-        ports
-            .entry(port.address)
-            .or_insert_with(|| Arc::clone(port));
-    }
-    ports
+    let ports = clusters.flat_map(|cluster| &cluster.ports);
+    ports.map(|port| (port.address, Arc::clone(port))).collect()
 }
 
 /// Sets both buffers to [`BUFFER_LEN`]. Only root may exceed the machine's limit. Smaller buffers only cause more

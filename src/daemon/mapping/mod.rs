@@ -261,7 +261,8 @@ impl Mapper {
         let mut devices = nbd_device::all(self.run_dir());
         // A live device hides one of the same volume that has failed.
         devices.sort_by_cached_key(Device::is_live);
-        let shown = devices.iter().map(|device| {
+        let mut by_resource: BTreeMap<_, BTreeMap<_, _>> = BTreeMap::new();
+        for device in &devices {
             let (resource, volume) = (device.resource.as_str(), device.volume);
             let state = match self.state((resource, volume)) {
                 _ if !device.is_live() => MappingState::Failed,
@@ -275,10 +276,7 @@ impl Mapper {
                 device: device.node().display().to_string(),
                 state,
             };
-            ((ResourceId::of_name(resource), volume), shown)
-        });
-        let mut by_resource: BTreeMap<_, BTreeMap<_, _>> = BTreeMap::new();
-        for ((id, volume), shown) in shown {
+            let id = ResourceId::of_name(resource);
             by_resource.entry(id).or_default().insert(volume, shown);
         }
         let is_same = self.daemon.read(|board| {

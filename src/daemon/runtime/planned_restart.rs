@@ -29,16 +29,14 @@ pub(crate) fn announce(quorum: &QuorumHandle, peer: &str) {
     // If the mailbox is full, the controller is stuck, and no question is answered either.
     (quorum.requests().push(ControllerRequest::AnnounceRestart)).ok();
     // A peer of an older version never confirms. Clients are served meanwhile.
-    let mut wait = Wait::new(Timeout::Peer).fast();
-    while !matches!(
-        quorum.ask(Question::RestartConfirmed),
-        Some(Answer::RestartConfirmed(true))
-    ) {
-        if wait.pause().is_err() {
-            return tracing::warn!(
-                "reexec: {peer} has not confirmed the restart; guests are frozen meanwhile, and services are stopped \
+    let is_confirmed = || {
+        let answer = quorum.ask(Question::RestartConfirmed);
+        matches!(answer, Some(Answer::RestartConfirmed(true)))
+    };
+    if !Wait::new(Timeout::Peer).fast().until(is_confirmed) {
+        tracing::warn!(
+            "reexec: {peer} has not confirmed the restart; guests are frozen meanwhile, and services are stopped \
                  if it outlasts the lease"
-            );
-        }
+        );
     }
 }

@@ -10,6 +10,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use replicator::types::time::earliest;
 use replicator::types::{Instant, ReplicationState, Role};
 use twinblk_api::{Code, ResourceStatus, Status};
 
@@ -143,8 +144,7 @@ impl ResourceCalls {
 
     fn due(&self) -> Option<Instant> {
         let (role, resync) = self.debounce_times();
-        let due = [self.primary.due(role), self.resyncs.due(resync)];
-        due.into_iter().flatten().min()
+        earliest(self.primary.due(role), self.resyncs.due(resync))
     }
 
     /// Adds the calls that are due, in the order that suits scripts: the role first.

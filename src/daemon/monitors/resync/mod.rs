@@ -163,41 +163,33 @@ fn is_paused_by_operator(engine: &Snapshot) -> bool {
 fn schedule_resyncs(node: &Node, priorities: &ResyncPriorities, queue: &mut ResyncQueue) {
     let resources = node.daemon.resources().all();
     let engines: Vec<_> = node.daemon.read(|board| {
-        let engine = |id| {
-            let known = board.resources.get(&id)?;
-            Some((known.shard.as_ref()?.engine.clone(), known.sync_first))
-        };
-        resources
-            .iter()
-            .map(|resource| engine(resource.id()))
-            .collect()
+        let engines = resources.iter().filter_map(|resource| {
+            let known = board.known(resource.id());
+            let engine = known.shard.as_ref()?.engine.clone();
+            Some((resource, engine, known.sync_first))
+        });
+        engines.collect()
     });
-    let each = || resources.iter().zip(&engines);
-    let running = each().filter_map(|(resource, engine)| {
-        let (engine, first) = engine.as_ref().filter(|(engine, _)| is_target(engine))?;
-        Some(Resync {
-            id: resource.id(),
-            first: *first,
-            priority: resource.priority,
-            // `WFBitMapT`, in which the target awaits the bitmap, counts as begun, too. Otherwise another resync would
-            // get this one's slot while the LVM snapshot that precedes it is taken.
-            has_begun: engine.disk == DiskState::Inconsistent
-                || engine.replication == ReplicationState::WFBitMapT,
-            done: engine.resync.map_or(0, |resync| resync.done_blocks),
-            left: engine.resync.map_or(0, |resync| {
-                resync.total_blocks.saturating_sub(resync.done_blocks)
-            }),
-            held: is_paused_by_operator(engine),
-        })
+    let targets = engines.iter().filter(|(_, engine, _)| is_target(engine));
+    let running = targets.map(|(resource, engine, first)| Resync {
+        id: resource.id(),
+        first: *first,
+        priority: resource.priority,
+        // `WFBitMapT`, in which the target awaits the bitmap, counts as begun, too. Otherwise another resync would
+        // get this one's slot while the LVM snapshot that precedes it is taken.
+        has_begun: engine.disk == DiskState::Inconsistent
+            || engine.replication == ReplicationState::WFBitMapT,
+        done: engine.resync.map_or(0, |resync| resync.done_blocks),
+        left: engine.resync.map_or(0, |resync| {
+            resync.total_blocks.saturating_sub(resync.done_blocks)
+        }),
+        held: is_paused_by_operator(engine),
     });
     let running: Vec<_> = running.collect();
     let parallel = usize::try_from(node.daemon.resync().parallel).unwrap_or(usize::MAX);
     let waiting = queue.waiting(&running, parallel, clock::now());
     let take_turns = resyncs_need_scheduling(&node.daemon);
-    for (resource, engine) in each() {
-        let Some((engine, first)) = engine else {
-            continue;
-        };
+    for (resource, engine, first) in &engines {
         let waits = match is_target(engine) {
             // A paused resync uses no slot. Leave its flag alone, since its replica may still be consistent.
             true if is_paused_by_operator(engine) => engine.sync_waits,

@@ -25,6 +25,7 @@ use std::time::Duration;
 
 use replicator::engine::{Counters, HeldReason, Snapshot, VerifyReport, Waits};
 use replicator::protocol::SessionRefusal;
+use replicator::types::time::earliest;
 use replicator::types::{
     BLOCK_LEN, BlockCount, ConnectionState, DiskError, DiskState, Instant, NodeId,
     ReplicationProtocol, ReplicationState, ResyncRate, Role, View, VolumeRow,
@@ -641,12 +642,7 @@ fn peer_volume_status(
         lag_bytes: engine.filter(|_| nr == 0).map_or(0, lag_bytes),
         lag_seconds: engine
             .filter(|_| nr == 0)
-            .and_then(|engine| {
-                [engine.lag_since, behind_since(engine)]
-                    .into_iter()
-                    .flatten()
-                    .min()
-            })
+            .and_then(|engine| earliest(engine.lag_since, behind_since(engine)))
             .map_or(0.0, |since| moment.now.since(since).as_secs_f64()),
         last_resync: resync
             .filter(|_| nr == 0)
