@@ -52,6 +52,8 @@ struct Progress {
     seen: AtomicU64,
     /// How many calls about roles wait or run.
     roles: AtomicUsize,
+    /// The daemon stops, so the next look at the status is the last.
+    is_ending: AtomicBool,
 }
 
 /// Holds back the hooks before a restart of the daemon: while it is shut, no hook is started.
@@ -77,7 +79,6 @@ impl Barrier {
 pub(crate) struct HooksThread {
     board: Board,
     progress: Arc<Progress>,
-    ending: Arc<AtomicBool>,
     barrier: Arc<Barrier>,
     /// Closed when the last call has ended.
     ended: Receiver<()>,
@@ -127,7 +128,7 @@ pub(crate) fn start(
     };
     watcher.note_installed(Installed::within(&directory));
     let (ending_sender, ended) = mpsc::channel();
-    let (ending, barrier) = (Arc::<AtomicBool>::default(), Arc::<Barrier>::default());
+    let barrier = Arc::<Barrier>::default();
     let progress = Arc::<Progress>::default();
     let queue = || {
         let (sender, queue) = mpsc::sync_channel(CALLS_MAX);
@@ -155,14 +156,12 @@ pub(crate) fn start(
         roles: queue()?,
         others: queue()?,
     };
-    let ends = Arc::clone(&ending);
     spawn_named("hooks-look", STACK_LEN, move || {
-        watcher.watch_status(&ends, &queues);
+        watcher.watch_status(&queues)
     })?;
     Ok(HooksThread {
         board,
         progress,
-        ending,
         barrier,
         ended,
     })
@@ -191,7 +190,7 @@ impl HooksThread {
     /// daemon to return, so the wait is shorter.
     pub(crate) fn stop(self, with_guests: bool) {
         self.barrier.set(false);
-        self.ending.store(true, Ordering::Release);
+        self.progress.is_ending.store(true, Ordering::Release);
         self.board.announce();
         let timeout = match with_guests {
             true => fixed::EXIT_STEP,
@@ -212,9 +211,9 @@ struct HookWatcher {
 
 impl HookWatcher {
     /// The watcher's loop. After each change of the board it asks the veto hooks and queues the due calls, until
-    /// `ending` is set.
-    fn watch_status(&self, ending: &AtomicBool, queues: &Queues) {
-        let node = &self.node;
+    /// [`Progress::is_ending`] is set.
+    fn watch_status(&self, queues: &Queues) {
+        let (node, ending) = (&self.node, &queues.progress.is_ending);
         let directory = node.daemon.config_dir().join(DIRECTORY);
         let mut observer = None;
         let mut seen = 0;
