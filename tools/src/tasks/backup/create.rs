@@ -12,7 +12,6 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use replicator::types::Role;
 use serde_json::json;
 use twinblk_api::text::size_word;
 use twinblk_api::{BackupEvent, BackupPlan, Code, Status, TaskKind, exit};
@@ -135,7 +134,7 @@ impl Backup<'_> {
             Duty::Peer(peer) => can_snapshot(resource).then_some(peer),
             Duty::Here => None,
         };
-        if is_scheduled && resource.role != Some(Role::Primary) && !can_snapshot(resource) {
+        if is_scheduled && !resource.is_primary() && !can_snapshot(resource) {
             return skip("its disks have no snapshots, so its Primary backs it up");
         }
         // The target must be mounted, and stay so, or the backup would fill the filesystem below the mount point.

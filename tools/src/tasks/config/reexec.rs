@@ -3,7 +3,6 @@
 //! The command waits until the new daemon answers and every resource has a Primary again. It then compares the status
 //! with that from before, and fails if the peer has taken a resource over or a guest has lost its process.
 
-use replicator::types::Role;
 use serde::Serialize;
 use twinblk_api::{Code, ErrorReport, ResourceStatus, Status, Verb, VersionInfo};
 
@@ -102,9 +101,8 @@ pub(super) fn restart(context: &Context) -> Result<Restarted, ErrorReport> {
 /// The peer's status, if it serves a resource with a guest and answers. This restart can harm those guests too, since
 /// their leases come from this node or the arbitrator.
 fn status_of_peer(context: &Context, own: &Status) -> Option<Status> {
-    let with_guests = own.resources.iter().filter(|it| it.guest.is_some());
-    let mut peers = with_guests.flat_map(|resource| &resource.peers);
-    let peer = peers.find(|peer| peer.role == Role::Primary)?;
+    let mut with_guests = own.resources.iter().filter(|it| it.guest.is_some());
+    let peer = with_guests.find_map(ResourceStatus::primary_peer)?;
     snapshot(&context.at(&peer.node), None).ok()
 }
 
@@ -235,10 +233,7 @@ fn not_served(missing: &[String]) -> ErrorReport {
 
 /// The resources that have no Primary. One that does not exist any more is among them.
 fn unserved(status: &Status, served: &[String]) -> Vec<String> {
-    let serves = |resource: &ResourceStatus| {
-        let by_peer = resource.peers.iter().any(|peer| peer.role == Role::Primary);
-        resource.is_primary() || by_peer
-    };
+    let serves = |own: &ResourceStatus| own.is_primary() || own.primary_peer().is_some();
     let mut waiting = served.to_vec();
     waiting.retain(|name| !status.resource(name).is_some_and(serves));
     waiting
@@ -246,6 +241,8 @@ fn unserved(status: &Status, served: &[String]) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
+    use replicator::types::Role;
+
     use super::*;
     use crate::render::samples::healthy;
 

@@ -3,8 +3,6 @@
 //! A guest's QEMU must reconnect to the vhost-user socket when the daemon restarts. An older one fails to do so while
 //! the guest is paused, asleep or booting, and the guest loses its disk.
 
-use std::time::Duration;
-
 use replicator::types::NodeId;
 use twinblk_api::ErrorReport;
 use twinblk_host::config::Config;
@@ -26,12 +24,12 @@ impl QemuVersions {
         let here = local::node_name(&context.here(), "guest").ok();
         let of_host = |name: &str| {
             if here.as_deref() == Some(name) {
-                let libvirt = Libvirt::of(config.node_id(name).and_then(|id| config.node(id)));
+                let libvirt = Libvirt::of(config.node_named(name));
                 return release(&libvirt.patient().versions().ok()?.qemu?);
             }
             // A libvirt that has just started first examines its QEMU.
             let request = rpc::migration_source(Vec::new()).with_time(Some(Timeout::Change.get()));
-            let source = client::query_within(&context.at(name), Duration::ZERO, request);
+            let source = client::query_if_running(&context.at(name), request);
             source.ok()?.host.qemu_version
         };
         let hosts = [NodeId::A, NodeId::B].map(|id| config.node_name(id));

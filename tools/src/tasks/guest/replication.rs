@@ -30,13 +30,11 @@ pub(crate) struct Replication {
 impl Replication {
     /// Asks both daemons about `resource`, or about all. The link is the one to the peer's first address.
     pub(crate) fn survey(context: &Context, config: &Config, resource: Option<&str>) -> Self {
-        let ask =
-            |at: Context| client::query_within(&at, Duration::ZERO, rpc::status(resource)).ok();
+        let ask = |at: Context| client::query_if_running(&at, rpc::status(resource)).ok();
         let own = ask(context.here());
         // Only a connected peer is asked, since a request to an unreachable one would wait for its timeout.
-        let resources = own.iter().flat_map(|status| &status.resources);
-        let mut peers = resources.flat_map(|resource| &resource.peers);
-        let peer = peers.find(|peer| peer.is_connected());
+        let mut resources = own.iter().flat_map(|status| &status.resources);
+        let peer = resources.find_map(ResourceStatus::connected_peer);
         let peers_status = peer.and_then(|peer| ask(context.at(&peer.node)));
         let round_trip = own.as_ref().and_then(|own| round_trip(config, own));
         // Of the two hosts' first addresses, only this host's belongs to a local interface.

@@ -6,8 +6,6 @@
 //!   others.
 //! - A guest that the daemon has frozen, or keeps paused until its disks are back, is refused.
 
-use std::time::Duration;
-
 use replicator::types::GuestPhase;
 use twinblk_api::text::quoted;
 use twinblk_api::{Code, ErrorReport, GuestStatus, ResourceStatus};
@@ -15,7 +13,6 @@ use twinblk_host::libvirt::{Libvirt, Xml};
 use twinblk_host::qemu_disks::{
     Export, READS_TO_CONNECT, RECONNECT_TIMEOUT, exports_without_delay, nbd_nodes, read_node,
 };
-use twinblk_host::rpc;
 use twinblk_host::wait::{Timeout, Wait, scaled};
 use twinblk_policy::guests::Fault;
 use twinblk_policy::guests::condition::{Action, Condition, END_TIMEOUT, Treatment, treatment};
@@ -73,7 +70,7 @@ pub(crate) fn settle(
 /// The guests that the daemon has frozen, or keeps paused for their disks. libvirt may report them as running, and
 /// waits for ever if it has to ask their QEMU.
 pub(crate) fn halted_domains(context: &Context) -> Vec<String> {
-    let Ok(status) = client::query_within(context, Duration::ZERO, rpc::status(None)) else {
+    let Ok(status) = client::status_if_running(context) else {
         return Vec::new();
     };
     let halted = status.resources.into_iter().filter_map(|resource| {
@@ -91,8 +88,7 @@ pub(crate) fn halted_domains(context: &Context) -> Vec<String> {
 
 /// The status of the local daemon's resources; empty if no daemon runs.
 fn resources(context: &Context) -> Vec<ResourceStatus> {
-    let status = client::query_within(context, Duration::ZERO, rpc::status(None));
-    status.map_or_else(|_| Vec::new(), |status| status.resources)
+    client::status_if_running(context).map_or_default(|status| status.resources)
 }
 
 fn guest_in<'a>(resources: &'a [ResourceStatus], domain: &str) -> Option<&'a GuestStatus> {

@@ -123,7 +123,7 @@ pub(crate) fn check_unused(
     let (name, here) = (&resource.name, snapshot(context, None)?);
     let what = format!("{name} keeps `vhost-user`, which gives QEMU's group access to its sockets");
     if let Some(guest) = super::libvirt_table(resource) {
-        let libvirt = Libvirt::of(config.node_id(&here.node).and_then(|id| config.node(id)));
+        let libvirt = Libvirt::of(config.node_named(&here.node));
         if is_defined(&libvirt, resource)? {
             let domain = quoted(&guest.domain);
             let next = format!("to switch it back: twinadm guest transport {domain} nbd");

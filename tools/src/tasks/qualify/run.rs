@@ -10,7 +10,6 @@
 use std::ops::Deref;
 use std::time::{Duration, Instant};
 
-use replicator::types::Role;
 use serde::de::DeserializeOwned;
 use twinblk_api::text::{duration, resource_line};
 use twinblk_api::{Code, ResourceStatus, exit};
@@ -215,7 +214,7 @@ impl<'a> Run<'a> {
                 let report = Code::TimedOut.error(what, resource_line(&scratch));
                 return Err(report.next("twinadm doctor").into());
             }
-            if is_mirrored && scratch.peers.iter().any(|peer| peer.role == Role::Primary) {
+            if is_mirrored && scratch.primary_peer().is_some() {
                 self.twinadm(&["move", NAME, &self.node, "--restart"])?;
             }
             self.check_in()?;

@@ -14,7 +14,6 @@ use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::Stdio;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 use serde_json::json;
@@ -71,7 +70,7 @@ pub(crate) fn start(context: &Context, words: &[String]) -> Result<u8, Failure> 
 pub(crate) fn names_other_node(context: &Context) -> bool {
     let here = context.here();
     context.node.as_ref().is_some_and(|named| {
-        let answer = client::query_within(&here, Duration::ZERO, rpc::version());
+        let answer = client::query_if_running(&here, rpc::version());
         matches!(answer, Ok(daemon) if daemon.node != *named)
     })
 }

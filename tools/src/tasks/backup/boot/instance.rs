@@ -20,6 +20,7 @@ use twinblk_host::{files, input_file, system_error};
 
 use super::refusal::BootRefusal;
 use crate::cli::BackupBoot;
+use crate::tasks::advice::shell_path;
 use crate::tasks::backup::error::Result;
 
 const RECORD: &str = "boot.json";
@@ -220,14 +221,7 @@ impl<'a> Instance<'a> {
 
     /// The command that finds this instance again, for a shell.
     pub(super) fn command(&self) -> String {
-        let word = |path: &Path| {
-            quoted(
-                &std::path::absolute(path)
-                    .unwrap_or_default()
-                    .to_string_lossy(),
-            )
-            .into_owned()
-        };
+        let word = |path: &Path| shell_path(&std::path::absolute(path).unwrap_or_default());
         let mut command = format!(
             "twinadm backup boot {} --name {}",
             word(&self.arguments.dir),

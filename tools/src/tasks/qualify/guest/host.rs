@@ -188,17 +188,13 @@ impl Journal {
         after: Option<u32>,
         wait: Duration,
     ) -> Result<Option<Record>, ErrorReport> {
-        let mut wait = Wait::new(wait.min(WAIT_MAX));
+        let wait = Wait::new(wait.min(WAIT_MAX));
         let after = match after {
             Some(after) => after,
             None => self.last()?.map_or(0, |last| last.number),
         };
-        loop {
-            let newer = self.last()?.filter(|last| last.number > after);
-            if newer.is_some() || wait.pause().is_err() {
-                return Ok(newer);
-            }
-        }
+        let newer = || self.last().map(|last| last.filter(|it| it.number > after));
+        wait.poll(|| newer().transpose()).known().transpose()
     }
 }
 

@@ -100,7 +100,7 @@ pub(super) fn run(run: &Run) -> Result<(), Failure> {
 fn nbd_guests(run: &Run) -> Result<Vec<String>, Failure> {
     let resources = run.status(&run.node)?.resources.into_iter();
     let config = run.context.load_config()?.config;
-    let libvirt = Libvirt::of(config.node_id(&run.node).and_then(|node| config.node(node)));
+    let libvirt = Libvirt::of(config.node_named(&run.node));
     let uses_nbd = |resource| matches!(vhost_user::is_defined(&libvirt, resource), Ok(false));
     let on_nbd = resources
         .filter(|resource| resource.is_primary())

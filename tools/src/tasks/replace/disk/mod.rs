@@ -14,7 +14,7 @@ mod switch;
 
 use std::path::{Path, PathBuf};
 
-use replicator::types::{ConnectionState, DiskState, ReplicationProtocol, Role};
+use replicator::types::{DiskState, ReplicationProtocol, Role};
 use serde_json::json;
 use twinblk_api::text::quoted;
 use twinblk_api::{
@@ -436,8 +436,7 @@ fn check_peer_has_all(
         return Err(only_copy_error(known, what, peer));
     }
     let again = "then run the command again";
-    let mut peers = known.peers.iter();
-    let connected = peers.any(|status| status.connection == ConnectionState::Connected);
+    let connected = known.connected_peer().is_some();
     let Some(theirs) =
         theirs.filter(|theirs| theirs.up && (connected || is_split_brain || !known.up))
     else {
@@ -473,7 +472,7 @@ fn check_peer_has_all(
 /// The refusal to give up the only up-to-date replica, with advice for a working and for a lost disk.
 fn only_copy_error(known: &ResourceStatus, what: String, peer: &str) -> ErrorReport {
     let name = &known.name;
-    let volumes = known.peers.iter().flat_map(|status| &status.volumes);
+    let volumes = known.peer_volumes();
     let missing: u64 = volumes.filter_map(|own| own.out_of_sync_bytes).sum();
     let lacks = match missing {
         0 => "the latest writes".to_owned(),
@@ -502,6 +501,8 @@ fn only_copy_error(known: &ResourceStatus, what: String, peer: &str) -> ErrorRep
 
 #[cfg(test)]
 mod tests {
+    use replicator::types::ConnectionState;
+
     use super::*;
     use crate::render::samples::{down, healthy};
 

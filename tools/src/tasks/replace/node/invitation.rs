@@ -185,7 +185,7 @@ fn renew_third(nodes: &NodeRoles<'_>, task: &Task, state_dir: &Path) -> Result<(
 }
 
 fn token_for(nodes: &NodeRoles<'_>, state_dir: &Path, node: &str) -> Result<String, ErrorReport> {
-    let own = nodes.config.nodes.iter().find(|own| own.name == nodes.here);
+    let own = nodes.config.node_named(nodes.here);
     let addresses = own.map(|own| own.addresses.as_slice()).unwrap_or_default();
     let (keys, now) = (newest_keys(state_dir)?, unix_millis() / 1000);
     let token = tokens::add(state_dir, &keys, node, addresses, now);

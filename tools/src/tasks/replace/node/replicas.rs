@@ -146,8 +146,7 @@ fn is_thick(own: &ResourceStatus) -> bool {
 }
 
 fn resyncs(status: &ResourceStatus) -> impl Iterator<Item = &ResyncStatus> {
-    let volumes = status.peers.iter().flat_map(|peer| &peer.volumes);
-    volumes.filter_map(|volume| volume.resync.as_ref())
+    status.peer_volumes().filter_map(|own| own.resync.as_ref())
 }
 
 /// Whether the resync cannot finish without an operator: the first disk is missing or has failed, the replicas have

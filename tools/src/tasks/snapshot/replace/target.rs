@@ -6,7 +6,6 @@
 
 use std::cell::OnceCell;
 
-use replicator::types::Role;
 use twinblk_api::{Code, ErrorReport, ResourceStatus, SnapshotInfo, VolumeStatus};
 
 use super::Facts;
@@ -130,7 +129,7 @@ impl<'a> Target<'a> {
     pub(crate) fn confirm(&self, typed: Option<&str>, loss: &str) -> Result<(), ErrorReport> {
         // Take the reservation now, so that a resource in use is refused before the question. That would stop a running
         // service (a program on the host that twinblk manages), so then it waits until the source is verified.
-        if !self.has_service() || self.status().role != Some(Role::Primary) {
+        if !self.has_service() || !self.status().is_primary() {
             self.reservation()?;
         }
         let name = self.name;
