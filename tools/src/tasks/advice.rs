@@ -1,9 +1,12 @@
-//! Adds next steps to errors. For example, a step of `adopt` that fails says how the guest gets its old disk back.
+//! Words errors, and adds next steps to them. For example, a step of `adopt` that fails says how the guest gets its old
+//! disk back.
 
+use std::io;
 use std::path::Path;
 
 use twinblk_api::ErrorReport;
 use twinblk_api::text::quoted;
+use twinblk_host::system_error;
 
 use crate::context::Failure;
 
@@ -13,6 +16,11 @@ pub(super) fn amend(failure: Failure, change: impl FnOnce(ErrorReport) -> ErrorR
         Failure::Report(report) => change(*report).into(),
         other => other,
     }
+}
+
+/// Converts an error of the system to the report "cannot `verb` `path`".
+pub(super) fn cannot(verb: &str, path: &Path) -> impl Fn(io::Error) -> ErrorReport {
+    move |error| system_error::report(format!("cannot {verb} {}", path.display()), &error)
 }
 
 /// A path as one word of a command line.

@@ -16,13 +16,14 @@ use std::sync::OnceLock;
 use twinblk_api::{Code, ErrorReport};
 use twinblk_host::files::open_direct;
 use twinblk_host::guarded::Guarded;
-use twinblk_host::{image, system_error};
+use twinblk_host::image;
 
 use super::copy::Content;
 use super::error::Result;
 use super::extents::{self, Extents};
 use super::thin::Delta;
 use crate::client::nbd::Nbd;
+use crate::tasks::advice::cannot;
 
 /// A file or a device.
 pub(super) struct Disk {
@@ -35,19 +36,15 @@ impl Disk {
     /// Opens it past the page cache, whose readahead would also read what has not changed.
     pub(super) fn open(path: &Path, delta: Option<Delta>) -> Result<Self> {
         Ok(Self {
-            file: open_direct(path).map_err(unreadable(path))?,
+            file: open_direct(path).map_err(cannot("read", path))?,
             path: path.to_owned(),
             delta,
         })
     }
 
     fn next_data(&self, from: u64) -> Result<Option<Range<u64>>> {
-        image::next_extent_of_fresh(&self.file, from).map_err(unreadable(&self.path))
+        image::next_extent_of_fresh(&self.file, from).map_err(cannot("read", &self.path))
     }
-}
-
-fn unreadable(path: &Path) -> impl Fn(io::Error) -> ErrorReport {
-    move |error| system_error::report(format!("cannot read {}", path.display()), &error)
 }
 
 impl Content for Disk {
@@ -61,7 +58,7 @@ impl Content for Disk {
     fn read_at(&self, offset: u64, data: &mut [u8]) -> Result<()> {
         self.file
             .read_exact_at(data, offset)
-            .map_err(unreadable(&self.path))
+            .map_err(cannot("read", &self.path))
     }
 }
 

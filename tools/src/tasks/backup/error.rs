@@ -51,6 +51,10 @@ pub(super) fn writing(path: &Path) -> impl Fn(io::Error) -> ErrorReport {
     move |error| WriteError::new(path, &error).into()
 }
 
+pub(super) fn no_thread(error: io::Error) -> ErrorReport {
+    system_error::without_device("cannot start a thread", &error)
+}
+
 /// Why a file was not written. `Full` is separate because the merging of old backups goes on after it: another merge
 /// may make room.
 #[derive(Debug)]

@@ -7,10 +7,8 @@
 use std::collections::VecDeque;
 use std::{iter, panic, thread};
 
-use twinblk_host::system_error;
-
 use super::digests::{Digest, digest};
-use super::error::Result;
+use super::error::{Result, no_thread};
 use super::qcow2::CLUSTER_LEN;
 
 /// Clusters that one thread reads, with one request if they are adjacent.
@@ -65,9 +63,7 @@ pub(super) fn read_ahead<C: Send>(
             {
                 let reader = thread::Builder::new()
                     .spawn_scoped(scope, move || read_batch(batch, buffer))
-                    .map_err(|error| {
-                        system_error::without_device("cannot start a thread", &error)
-                    })?;
+                    .map_err(no_thread)?;
                 under_way.push_back(reader);
             }
             let Some(oldest) = under_way.pop_front() else {

@@ -22,6 +22,7 @@ use super::replace::with_state_file;
 use super::source::unreadable;
 use crate::client;
 use crate::context::Context;
+use crate::tasks::advice::cannot;
 use crate::tasks::guest::defined::{is_export_of, local_export};
 use crate::tasks::guest::{EXPORT_TUNING, Endpoint, export_name, socket_of};
 
@@ -56,9 +57,7 @@ pub(crate) fn define(
         let request = rpc::guest_state_step(resource, GuestStateStep::Define { domain, file });
         client::send(context, None, request)
     };
-    let done = with_state_file(&path, state, define).map_err(|error| {
-        twinblk_host::system_error::report(format!("cannot write {}", path.display()), &error)
-    })??;
+    let done = with_state_file(&path, state, define).map_err(cannot("write", &path))??;
     context.tell_result(&done.message);
     Ok(())
 }

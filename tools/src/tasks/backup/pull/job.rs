@@ -14,12 +14,11 @@ use std::time::Duration;
 use twinblk_api::{Code, Consistency, TaskRecord, Undo, UndoAction, exit};
 use twinblk_host::guarded::Guarded;
 use twinblk_host::libvirt::{BACKUP_PREFIX, Domain, FreezeError, Libvirt, LibvirtError};
-use twinblk_host::system_error;
 use twinblk_host::wait::{FOREVER, Timeout, Wait};
 use twinblk_policy::guests::condition::Action;
 
 use super::super::digests::checksum;
-use super::super::error::Result;
+use super::super::error::{Result, no_thread};
 use crate::context::{Context, Failure};
 use crate::tasks::task::{self, Intent, Task};
 
@@ -151,9 +150,7 @@ impl Job {
             pending.may_be_frozen = !thawed.is_known();
             pending.record().ok();
         };
-        thread::Builder::new()
-            .spawn(retry)
-            .map_err(|error| system_error::without_device("cannot start a thread", &error))?;
+        thread::Builder::new().spawn(retry).map_err(no_thread)?;
         Ok(Consistency::Crash)
     }
 }

@@ -24,20 +24,21 @@ use twinblk_api::text::quoted;
 use twinblk_api::{Consistency, ErrorReport, Status};
 use twinblk_host::libvirt::Xml;
 use twinblk_host::procfs::home_of;
+use twinblk_host::rpc;
 use twinblk_host::wait::{Timeout, Wait};
-use twinblk_host::{rpc, system_error};
 
 use self::disks::Disks;
 use self::job::Job;
 pub(crate) use self::job::{libvirt_of, recover, undo_interrupted_backup};
 use self::scratch::Scratch;
-use super::error::{Result, refused};
+use super::error::{Result, no_thread, refused};
 use super::files;
 use super::source::{self, Source, Volume};
 use crate::client::nbd::Nbd;
 use crate::client::{self, orders};
 use crate::context::Context;
 use crate::context::clock::unix_millis;
+use crate::tasks::advice::cannot;
 use crate::tasks::task::Task;
 
 const SCRATCH_INTERVAL: Duration = Duration::from_millis(20);
@@ -63,17 +64,12 @@ struct GuestPath {
 
 impl GuestPath {
     fn open(pid: i32, path: &Path) -> Result<Self> {
-        let open = || {
+        let open = || -> std::io::Result<Self> {
             let path = std::path::absolute(path)?;
             let handle = File::open(format!("/proc/{pid}/root{}/", path.display()))?;
             Ok(Self { path, handle })
         };
-        open().map_err(|error: std::io::Error| {
-            system_error::report(
-                format!("cannot open the directory {}", path.display()),
-                &error,
-            )
-        })
+        open().map_err(cannot("open the directory", path))
     }
 
     /// A path to the file `name` in this directory that works outside QEMU's namespace, through the open handle. It is
@@ -179,9 +175,7 @@ impl<'a> Pull<'a> {
             self.scratch_dir.path.join(scratch_name(it))
         });
         let xml_file = self.context.run_dir.join(format!("{name}.xml"));
-        fs::write(&xml_file, xml).map_err(|it| {
-            system_error::report(format!("cannot write {}", xml_file.display()), &it)
-        })?;
+        fs::write(&xml_file, xml).map_err(cannot("write", &xml_file))?;
         for volume in self.disks.targets.keys() {
             // A crash of the host may have left an old scratch file.
             fs::remove_file(self.scratch_dir.reach(&scratch_name(*volume))).ok();
@@ -254,10 +248,7 @@ fn watch(scratch: Scratch, job: &Job) -> Result<(Sender<()>, JoinHandle<Option<E
         }
     };
     let thread = thread::Builder::new().spawn(watch);
-    Ok((
-        sender,
-        thread.map_err(|error| system_error::without_device("cannot start a thread", &error))?,
-    ))
+    Ok((sender, thread.map_err(no_thread)?))
 }
 
 /// Keeps the backup job, and so the point-in-time view of the disks, alive.

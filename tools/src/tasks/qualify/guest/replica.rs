@@ -13,7 +13,6 @@ use std::time::Duration;
 use twinblk_api::{Code, ErrorReport};
 use twinblk_host::files::open_direct;
 use twinblk_host::image::{CHUNK_LEN, RawImage};
-use twinblk_host::system_error;
 use twinblk_host::wait::sleep;
 
 use super::records::{BLOCK_LEN, BLOCKS, Record};
@@ -21,6 +20,7 @@ use crate::client::bench::load::Buffer;
 use crate::client::orders::snapshot;
 use crate::context::Context;
 use crate::context::clock::now;
+use crate::tasks::advice::cannot;
 use crate::tasks::qualify::scratch::NAME;
 
 /// The resolution of a measured pause.
@@ -52,7 +52,7 @@ impl Replica {
             }
             Ok(records)
         };
-        read().map_err(|error| self.unreadable(&error))
+        read().map_err(cannot("read", &self.0))
     }
 
     /// Watches the records after `known` arrive until `is_over`, and returns the longest time without one.
@@ -79,11 +79,7 @@ impl Replica {
             }
             Ok(longest)
         };
-        watch().map_err(|error| self.unreadable(&error))
-    }
-
-    fn unreadable(&self, error: &io::Error) -> ErrorReport {
-        system_error::report(format!("cannot read {}", self.0.display()), error)
+        watch().map_err(cannot("read", &self.0))
     }
 }
 
