@@ -209,12 +209,12 @@ impl Cloning<'_> {
                 .iter()
                 .map(|volume| volume.size_bytes)
                 .collect(),
-            data_bytes: data.collect::<Result<_, _>>()?,
             pools: if pools.is_empty() {
                 pools_of_snapshot.collect()
             } else {
                 pools.to_vec()
             },
+            data_bytes: data.collect::<Result<_, _>>()?,
         };
         let mut options = self.options()?;
         // `resync-snapshot` needs LVM, so a clone in a directory does not inherit it.
