@@ -48,8 +48,8 @@ pub enum Lack {
 pub struct UnitFacts {
     /// The name of the unit.
     pub name: String,
-    /// Whether systemd could load it.
-    pub load: Load,
+    /// Why systemd could not load it, if so.
+    pub load_fault: Option<UnitFault>,
     /// systemd starts it at boot.
     pub is_enabled: bool,
     /// It is running.
@@ -60,21 +60,6 @@ pub struct UnitFacts {
     pub unknown_user: Option<String>,
     /// A unit that this one starts, and that should stop with it but does not.
     pub unbound_helper: Option<String>,
-}
-
-/// systemd's `LoadState`.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum Load {
-    /// The unit is loaded.
-    #[default]
-    Loaded,
-    /// The unit is masked.
-    Masked {
-        /// Only until the next boot.
-        is_runtime: bool,
-    },
-    /// Any other state, such as `not-found`.
-    Failed(String),
 }
 
 /// The state of one mount point on the host.
@@ -188,12 +173,11 @@ pub fn judge(facts: &Facts) -> Vec<ServiceFinding> {
 impl UnitFacts {
     /// The faults of this unit. `is_here` says that the service is on this host, so the unit may run.
     fn faults(&self, is_here: bool) -> impl Iterator<Item = UnitFault> {
-        let state = match self.load.clone() {
-            Load::Masked { is_runtime } => Some(UnitFault::Masked { is_runtime }),
-            Load::Failed(state) => Some(UnitFault::NotLoaded(state)),
-            Load::Loaded if self.is_enabled => Some(UnitFault::Enabled),
-            Load::Loaded if self.is_active && !is_here => Some(UnitFault::Runs),
-            Load::Loaded => self.volatile_file.clone().map(UnitFault::VolatileFile),
+        let state = match self.load_fault.clone() {
+            Some(fault) => Some(fault),
+            None if self.is_enabled => Some(UnitFault::Enabled),
+            None if self.is_active && !is_here => Some(UnitFault::Runs),
+            None => self.volatile_file.clone().map(UnitFault::VolatileFile),
         };
         let user = self.unknown_user.clone().map(UnitFault::UnknownUser);
         let helper = self.unbound_helper.clone().map(UnitFault::UnboundHelper);

@@ -18,7 +18,6 @@ use std::thread::JoinHandle;
 use nix::errno::Errno;
 use nix::sys::signal::Signal;
 use replicator::io::pidfd::PidFd;
-use replicator::types::VolumeId;
 
 use super::error::ServiceError;
 use super::record::{Phase, Record, RecordFile};
@@ -109,12 +108,7 @@ impl ServiceFence {
         };
         own()?.map_or(Ok(()), |record| finish(&record))?;
         let Some(record) = own()? else { return Ok(()) };
-        for volume in record
-            .config
-            .mounts
-            .iter()
-            .map(|mount| VolumeId(mount.volume))
-        {
+        for volume in record.volumes() {
             let aborted = nbd_device::abort(self.file.run_dir(), &record.resource, volume);
             aborted.map_err(ServiceError::io("its block device stays connected"))?;
         }

@@ -174,14 +174,8 @@ impl Keeper {
     /// Records each unit's cgroup, and fails if a unit has failed or ended. Returns whether one is still starting or
     /// restarting.
     fn check_units(&mut self) -> Result<bool, ServiceError> {
-        let names: Vec<_> = self
-            .record
-            .units
-            .iter()
-            .map(|unit| unit.name.clone())
-            .collect();
         // systemd does not answer while it is upgraded, and its units run on.
-        let Ok(states) = units::show(&names) else {
+        let Ok(states) = units::show_started(&self.record.units) else {
             return Ok(true);
         };
         for (nr, state) in states.iter().enumerate() {

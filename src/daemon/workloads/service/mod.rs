@@ -248,8 +248,8 @@ fn clear(file: &RecordFile, record: &Record, mapper: &Mapper) -> Result<(), Serv
     fence::finish(record)?;
     // Disconnect the devices before waiting for the units: a process that is blocked on its filesystem ends only when
     // the device fails. From then on, nothing in the page cache can reach the volume.
-    for mount in &record.config.mounts {
-        let (resource, volume) = (&record.resource, VolumeId(mount.volume));
+    let resource = &record.resource;
+    for volume in record.volumes() {
         // Try a plain unmap after an orderly stop. Otherwise force it (`true`).
         if !record.is_undone || mapper.unmap(resource, volume, false).is_err() {
             let revoked = mapper.unmap(resource, volume, true);
@@ -272,11 +272,7 @@ fn clear(file: &RecordFile, record: &Record, mapper: &Mapper) -> Result<(), Serv
 /// succeeded.
 pub(crate) fn has_volume(run_dir: &Path, resource: &str, volume: VolumeId) -> bool {
     let record = RecordFile::new(&run_dir.join(super::GUARDIANS), resource).read();
-    let mut mounts = record
-        .iter()
-        .flatten()
-        .flat_map(|record| &record.config.mounts);
-    mounts.any(|mount| mount.volume == volume.0)
+    matches!(record, Ok(Some(record)) if record.volumes().any(|own| own == volume))
 }
 
 /// Stops a service that was removed from the configuration while no daemon ran. Unlike a guest it must not run on: its

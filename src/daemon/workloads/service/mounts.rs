@@ -11,7 +11,6 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use replicator::types::VolumeId;
 use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
 
 use super::error::ServiceError;
@@ -202,11 +201,7 @@ pub(super) fn detach(run_dir: &Path, record: &Record) -> Result<(), ServiceError
         // The number of a device that is free may be somebody else's by now.
         let mut devices = nbd_device::all(run_dir);
         devices.retain(|device| {
-            let mut volumes = record
-                .config
-                .mounts
-                .iter()
-                .map(|mount| VolumeId(mount.volume));
+            let mut volumes = record.volumes();
             !device.is_live() && volumes.any(|volume| device.is_of(&record.resource, volume))
         });
         let is_own =

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use replicator::io::clock;
 use replicator::io::pidfd::PidFd;
-use replicator::types::Instant;
+use replicator::types::{Instant, VolumeId};
 use serde::{Deserialize, Serialize};
 
 use super::error::ServiceError;
@@ -104,6 +104,12 @@ impl Record {
     /// Opens the keeper; `None` if it has ended.
     pub(super) fn hold_keeper(&self) -> Option<PidFd> {
         hold(self.keeper()?)
+    }
+
+    /// The volume of each mount.
+    pub(super) fn volumes(&self) -> impl Iterator<Item = VolumeId> {
+        let mounts = self.config.mounts.iter();
+        mounts.map(|mount| VolumeId(mount.volume))
     }
 
     pub(super) fn failure_by(&self, error: &ServiceError) -> Failure {

@@ -22,7 +22,7 @@ use crate::workloads::cgroup;
 use crate::workloads::hypervisor::qemu::SYSTEMD;
 use twinblk_host::program::NO_TIMEOUT;
 use twinblk_host::wait::{Timeout, Wait, fixed};
-use twinblk_policy::readiness::service::{Load, UnitFacts};
+use twinblk_policy::readiness::service::{UnitFacts, UnitFault};
 
 const PROPERTIES: &str = "--property=LoadState,UnitFileState,ActiveState,SubState,Job,NRestarts,ControlGroup,\
     Id,FragmentPath,User,DynamicUser,RootDirectory,RootImage,BindsTo,PartOf,StopWhenUnneeded";
@@ -94,12 +94,12 @@ impl UnitState {
         let (file, file_state) = (self.get("FragmentPath"), self.get("UnitFileState"));
         UnitFacts {
             name: self.name.clone(),
-            load: match self.get("LoadState") {
-                "loaded" => Load::Loaded,
-                "masked" => Load::Masked {
+            load_fault: match self.get("LoadState") {
+                "loaded" => None,
+                "masked" => Some(UnitFault::Masked {
                     is_runtime: file_state == "masked-runtime",
-                },
-                state => Load::Failed(state.to_owned()),
+                }),
+                state => Some(UnitFault::NotLoaded(state.to_owned())),
             },
             is_enabled: file_state.starts_with("enabled"),
             is_active: !self.is_dead(),
@@ -148,6 +148,11 @@ pub(super) fn show(units: &[String]) -> Result<Vec<UnitState>, ServiceError> {
     }
     let said = systemctl(&["show", PROPERTIES], units, Timeout::Change.get())?;
     Ok(states_in(&said, units))
+}
+
+/// Like [`show`], for the units of a service's record.
+pub(super) fn show_started(units: &[StartedUnit]) -> Result<Vec<UnitState>, ServiceError> {
+    show(&Vec::from_iter(units.iter().map(|unit| unit.name.clone())))
 }
 
 fn states_in(said: &str, units: &[String]) -> Vec<UnitState> {
@@ -256,9 +261,11 @@ pub(super) fn wait_until_dead(units: &[StartedUnit]) -> Result<(), ServiceError>
 }
 
 fn kill_until_dead(units: &[StartedUnit], timeout: Duration) -> Result<(), ServiceError> {
-    let names: Vec<_> = units.iter().map(|unit| unit.name.clone()).collect();
     let mut wait = Wait::new(timeout);
-    while let Some(alive) = show(&names)?.into_iter().find(|state| !state.is_dead()) {
+    while let Some(alive) = show_started(units)?
+        .into_iter()
+        .find(|unit| !unit.is_dead())
+    {
         kill(units);
         wait.pause()
             .map_err(|_| ServiceError::UnitStays(alive.name))?;
