@@ -114,6 +114,8 @@ struct Conditions {
     is_moving_resources: bool,
     /// The guest was added to the configuration while the peer was Primary.
     added_elsewhere: bool,
+    /// Somebody had paused the guest that is migrated here.
+    arrives_paused: bool,
     /// It is a service.
     is_service: bool,
     /// The guest's detailed condition, which the daemon passes in just before the result of the same probe.
@@ -166,7 +168,7 @@ impl Guest {
             probe: Probe::new(now),
             orders: Orders::new(now),
             starts: Starts::default(),
-            stopping: Stopping::default(),
+            stopping: Stopping::after(OrderId(0)),
             downtime: Downtime::default(),
             exits: Exits::default(),
             migration: Migration::default(),
@@ -669,7 +671,7 @@ impl Guest {
         if let Some(activation) = self.authority.activation()
             && self.migration.is_released_for(activation)
             && self.process.as_mut().is_some_and(|process| {
-                process.arrive(activation.number, self.migration.arrives_paused())
+                process.arrive(activation.number, self.conditions.arrives_paused)
             })
         {
             self.migration.end_reception();

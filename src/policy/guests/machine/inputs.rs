@@ -145,7 +145,7 @@ impl Guest {
     /// Sets whether the guest that is being migrated here stays paused. Call this before the source host permits the
     /// guest to run here, since it is resumed at that moment.
     pub fn set_arrives_paused(&mut self, arrives_paused: bool) {
-        self.migration.set_arrives_paused(arrives_paused);
+        self.conditions.arrives_paused = arrives_paused;
     }
 
     /// Replaces the settings after a configuration change. They apply from the next start or stop.

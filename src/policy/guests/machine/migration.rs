@@ -44,8 +44,6 @@ pub(super) struct Migration {
     reception: Reception,
     /// twinblk has begun to migrate the guest away, and has not seen it run here since the migration ended.
     departs: bool,
-    /// Somebody had paused the guest that is migrated here.
-    arrives_paused: bool,
 }
 
 impl Migration {
@@ -93,14 +91,6 @@ impl Migration {
     /// lost (`lossy`).
     pub(super) fn is_released_for(&self, activation: ActivationFacts) -> bool {
         self.reception == Reception::Released(activation.number) && !activation.lossy
-    }
-
-    pub(super) fn set_arrives_paused(&mut self, arrives_paused: bool) {
-        self.arrives_paused = arrives_paused;
-    }
-
-    pub(super) fn arrives_paused(&self) -> bool {
-        self.arrives_paused
     }
 
     pub(super) fn end_reception(&mut self) {
