@@ -16,11 +16,11 @@ use replicator::types::{DiskState, Instant, ResourceId};
 use twinblk_api::text::quoted;
 use twinblk_api::{Code, Problem, Severity};
 
+use super::home_of;
 use crate::peer::relay::PeerClient;
 use crate::report::readiness::Subject;
 use crate::state::board::{Board, GuestBoard, Presence};
 use crate::state::daemon::Daemon;
-use crate::state::guest_state::primary_of;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::files::try_reflink;
 use twinblk_host::libvirt::{Libvirt, release};
@@ -130,10 +130,10 @@ impl TransportCheck {
         };
         // If the definition is replicated (`replicate_state`), it has to be edited on the Primary. Otherwise each host
         // has its own.
-        let primary = daemon
-            .read(|board| primary_of(board, id))
-            .filter(|_| table.replicate_state);
-        let home = primary.map_or(daemon.name(), |(_, node)| daemon.node_name(node));
+        let home = match table.replicate_state {
+            true => home_of(daemon, resource),
+            false => daemon.name(),
+        };
         let worded = |conflict| problem(daemon, conflict, &resource.name, &table.domain, home);
         conflicts(defined, live, &around)
             .into_iter()

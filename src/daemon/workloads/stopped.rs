@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use twinblk_policy::guests::{DomainState, Ended, Fault};
 
 /// The marker file of one guest.
+#[derive(Clone)]
 pub(super) struct StopMarker {
     file: PathBuf,
     /// The previous daemon process has stopped the guest. Cleared at the hypervisor's first answer.
@@ -19,14 +20,9 @@ pub(super) struct StopMarker {
 impl StopMarker {
     /// For the guest of `resource`; its file is in `guardians`, the directory of the guardians' sockets.
     pub(super) fn new(guardians: &Path, resource: &str) -> Self {
-        let file = Self::file(guardians, resource);
+        let file = guardians.join(format!("{resource}.stopped"));
         let by_twinblk = file.exists();
         Self { file, by_twinblk }
-    }
-
-    /// The path of the marker file.
-    pub(super) fn file(guardians: &Path, resource: &str) -> PathBuf {
-        guardians.join(format!("{resource}.stopped"))
     }
 
     /// Creates the marker, before twinblk stops the guest.
@@ -36,7 +32,7 @@ impl StopMarker {
         }
     }
 
-    /// Removes the marker, because the guest runs again.
+    /// Removes the marker, because the guest runs again or is no longer supervised.
     pub(super) fn forget(&self) {
         fs::remove_file(&self.file).ok();
     }

@@ -18,10 +18,9 @@
 //! "Guest" includes a service, unless a comment says "virtual machine".
 
 use std::cell::RefCell;
-use std::path::PathBuf;
+use std::io;
 use std::sync::Arc;
 use std::sync::mpsc::SyncSender;
-use std::{fs, io};
 
 use nix::errno::Errno;
 use nix::sys::signal::Signal;
@@ -101,7 +100,7 @@ pub(super) struct Watched {
     pub(super) stop_request_id: u64,
     /// A file that the driver creates before it stops the guest. It tells the next daemon process that twinblk stopped
     /// the guest, and not a user, so the guest may be started again.
-    stop_marker: PathBuf,
+    stop_marker: StopMarker,
     /// The part of the state machine's state that survives a restart of the daemon.
     memo: MemoFile,
     /// The file in which a guardian records that it has killed the guest, which libvirt reports as a crash.
@@ -142,7 +141,7 @@ impl Watched {
         let links = daemon.resources().guards_of(id).unwrap_or_default();
         let guardians = daemon.run_dir().join(GUARDIANS);
         links.find(&guardians, name);
-        let stop_marker = StopMarker::file(&guardians, name);
+        let stop_marker = StopMarker::new(&guardians, name);
         let record = RecordFile::new(&guardians, name);
         let service = guest.service.as_ref().map(|_| record.clone());
         let matcher =
@@ -178,7 +177,7 @@ impl Watched {
             id,
             resource: resource.name.clone(),
             hypervisor,
-            stopped: StopMarker::new(&guardians, &resource.name),
+            stopped: stop_marker.clone(),
             matcher,
             links: Arc::clone(&links),
             guardians,
@@ -292,7 +291,7 @@ impl Watched {
         }
         // Forget the stored state, so that it does not apply if the guest is configured again.
         self.memo.note(Memo::default(), ExitMemo::default());
-        fs::remove_file(&self.stop_marker).ok();
+        self.stop_marker.forget();
     }
 
     /// Gives the state machine the present facts, and performs the resulting actions. `role` says whether this node is
@@ -322,7 +321,7 @@ impl Watched {
             if stop == Stop::No && process.is_some_and(|(_, held)| !held.has_ended()) {
                 // The stop request has ended and the guest still runs, so the marker is out of date. If the guest
                 // shuts down late, the memo still records that twinblk had asked for it.
-                fs::remove_file(&self.stop_marker).ok();
+                self.stop_marker.forget();
             }
         }
         if let Some((id, _)) = self.process.take_if(|(_, process)| process.has_ended()) {

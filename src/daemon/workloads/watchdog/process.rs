@@ -36,7 +36,7 @@ use super::{READY, SOCKET, SPARES_FILE};
 use crate::workloads::service::fence::is_keeper;
 use crate::workloads::{process, tracer};
 use twinblk_host::lock::{LockError, PrivilegedLock};
-use twinblk_os::polling::poll_until;
+use twinblk_os::polling::await_input;
 use twinblk_os::subprocess::name_process;
 use twinblk_policy::guests::{CpuIdleDetector, Feeder, Step};
 
@@ -449,11 +449,7 @@ impl Warden {
             .chain(self.feeder.next_deadline(now))
             .min();
         let guests = self.registrations.iter().map(|held| held.process.as_fd());
-        let mut fds: Vec<_> = guests
-            .chain([socket.as_fd(), signals.as_fd()])
-            .map(|fd| PollFd::new(fd, PollFlags::POLLIN))
-            .collect();
-        poll_until(&mut fds, next);
+        await_input(guests.chain([socket.as_fd(), signals.as_fd()]), next);
     }
 
     fn state(&self) -> State {
@@ -481,6 +477,7 @@ fn log_to_stderr(what: &str) {
 mod tests {
     use super::*;
     use test_common::{StandIn, TestDir};
+    use twinblk_os::polling::poll_until;
 
     #[test]
     fn only_a_guest_that_its_guardian_has_frozen_is_spared_and_only_until_its_next_lease() {
