@@ -63,7 +63,8 @@ pub fn of(file: &impl AsFd) -> DeviceIdentity {
     at(&path_of(file))
 }
 
-/// A path that leads to the open file itself, even if its name leads elsewhere by now.
+/// A path that leads to the open file itself, even if its name leads elsewhere by now. It is short enough for a socket
+/// address.
 pub fn path_of(file: &impl AsFd) -> PathBuf {
     format!("/proc/self/fd/{}", file.as_fd().as_raw_fd()).into()
 }

@@ -576,9 +576,6 @@ pub(crate) fn guest_fault(fault: &Fault) -> String {
             super::readiness::foreign_storage(places),
             super::readiness::foreign_storage_advice(resource, places, allowed).join("; ")
         ),
-        Fault::NotHere { target, path } => {
-            format!("its disk {target} is {path}, which is not on this host")
-        }
         Fault::OtherGuest(pid) => format!(
             "process {pid} is already its guest, under another `domain` than the files now name: end that process \
              first"

@@ -208,13 +208,6 @@ pub enum Fault {
         /// The paths that the administrator has allowed so far.
         allowed: Vec<String>,
     },
-    /// One of its disks is not on this host.
-    NotHere {
-        /// The disk, by its name in the guest.
-        target: String,
-        /// Its device or file.
-        path: String,
-    },
     /// A guest of this resource that was started under another domain still runs; its process id.
     OtherGuest(i32),
     /// The hypervisor would restore saved memory that may be older than the volumes.

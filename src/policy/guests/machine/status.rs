@@ -188,11 +188,9 @@ impl Guest {
     }
 
     /// Whether the guest could be started here, according to the last probe: it is configured to start, the hypervisor
-    /// answers and knows it, and its disk is the resource. A disk that is missing on this host is no obstacle, since a
-    /// hook of the hypervisor may provide it.
+    /// answers and knows it, and its disk is the resource.
     pub fn can_start(&self) -> bool {
-        let disk_mismatch = self.probe.disk_mismatch();
-        let disk_matches = disk_mismatch.is_none_or(|fault| matches!(fault, Fault::NotHere { .. }));
+        let disk_matches = self.probe.disk_mismatch().is_none();
         self.settings.starts && self.probe.knows_domain() && disk_matches
     }
 

@@ -6,7 +6,6 @@
 use std::ffi::OsString;
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io;
-use std::os::fd::AsRawFd;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
@@ -14,6 +13,7 @@ use std::path::{Path, PathBuf};
 
 use nix::libc::{O_NOFOLLOW, O_PATH};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
+use twinblk_host::disk_identity::path_of;
 
 use crate::state::daemon::Daemon;
 use crate::workloads::hypervisor::guest_state::libvirt_root;
@@ -136,11 +136,6 @@ impl MemorySocket {
         fs::set_permissions(&self.dir, Permissions::from_mode(mode))?;
         Ok(made)
     }
-}
-
-/// A path that leads to exactly this open file, and is short enough for a socket address.
-fn path_of(file: &File) -> PathBuf {
-    format!("/proc/self/fd/{}", file.as_raw_fd()).into()
 }
 
 fn percent_encoded(path: &Path) -> String {

@@ -6,7 +6,6 @@
 
 use std::fs::{self, File};
 use std::io::{self, Seek, SeekFrom};
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::time::Duration;
 
@@ -40,7 +39,7 @@ fn zero_all(locked: &File, deadline: Deadline) -> io::Result<bool> {
     }
     // The locked descriptor is read-only. This path opens the same device for writing, even if its name means another
     // one by now.
-    let path = format!("/proc/self/fd/{}", locked.as_raw_fd());
+    let path = disk_identity::path_of(locked);
     let mut device = File::options().read(true).write(true).open(path)?;
     let len = device.seek(SeekFrom::End(0))?;
     let (mut at, mut step) = (0, FIRST_STEP);
