@@ -5,7 +5,7 @@
 //! devices and guests, and safe choices of TLS and protocol. `found.given(keys, ..)` withholds an error if one of
 //! `keys` is itself invalid, so that one mistake is reported once.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Component, Path, PathBuf};
 
@@ -471,11 +471,12 @@ impl Devices {
     fn check(&self, nodes: &[NodeConfig], found: &mut Findings) {
         let one_machine = are_on_one_machine(nodes);
         let mut seen: BTreeMap<(NodeId, &Path), &str> = BTreeMap::new();
+        let mut reported = BTreeSet::new();
         for Use { node, what, path } in &self.used {
             let shown_path = shown(&path.value.to_string_lossy());
             if let Some(first) = seen.insert((*node, &path.value), what) {
-                // A path that is written once for both nodes is reported only once.
-                if *node == NodeId::A || !seen.contains_key(&(NodeId::A, path.value.as_path())) {
+                // The same mistake on both nodes is reported only once.
+                if reported.insert((&path.value, what)) {
                     let message = format!("{shown_path} is used twice: {first}, {what}");
                     found.at(Code::DeviceTwice, path.span, message, "write another path");
                 }
