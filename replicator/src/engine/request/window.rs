@@ -35,6 +35,11 @@ const SLOW_PART_LEN_MIN: u64 = 16 << 10;
 const PART_TIME: Duration = Duration::from_millis(1);
 /// Least number of parts in the windows of a link: one is on the link, one on the disks, and one is being prepared.
 const PARTS: u64 = 3;
+/// The narrow queue of a link of more than about 4 Gbit/s. There the hosts' processors are often the limit, and a commit
+/// waits until they have copied and encrypted these bytes. With fewer, the stream loses more than a tenth.
+const FAST_QUEUE_BYTES: u64 = 424 << 10;
+/// The shortest part of such a queue. Shorter ones cost the processors more, and so delay commits, too.
+const FAST_PART_LEN_MIN: u64 = 256 << 10;
 /// Largest window: all the memory that guests may use.
 const BYTES_MAX: u64 = 256 << 20;
 /// The size is adapted whenever the link has been needed for this long.
@@ -66,6 +71,8 @@ struct WidthParams {
     parts_min: u64,
     /// The queue that all streams together keep on the link.
     queue: Duration,
+    /// The most bytes in that queue for a stream without neighbours.
+    queue_bytes_max: u64,
     /// The link may be idle for 1/`idle_parts` of the time.
     idle_parts: u32,
 }
@@ -76,11 +83,13 @@ impl Width {
             Self::Narrow => WidthParams {
                 parts_min: PARTS,
                 queue: Duration::from_micros(800),
+                queue_bytes_max: FAST_QUEUE_BYTES,
                 idle_parts: 16,
             },
             Self::Wide => WidthParams {
                 parts_min: PARTS * PART_LEN_MAX / PART_LEN_MIN,
                 queue: Duration::from_millis(24),
+                queue_bytes_max: BYTES_MAX,
                 idle_parts: 50,
             },
         }
@@ -154,7 +163,11 @@ impl Window {
     pub(super) fn part_len(&self, width: Width) -> u64 {
         let size = &self.sizes[width as usize];
         let share = size.queue.max(self.size(width).saturating_sub(size.base)) / PARTS;
-        1 << share.clamp(self.part_len_min(), PART_LEN_MAX).ilog2()
+        let len_min = match size.queue == width.terms().queue_bytes_max {
+            true => FAST_PART_LEN_MIN,
+            false => self.part_len_min(),
+        };
+        1 << share.clamp(len_min, PART_LEN_MAX).ilog2()
     }
 
     /// A part has begun as `write`. `held_since`: since when it has waited for the window, if it had to.
@@ -236,7 +249,7 @@ impl Window {
         let mut filled = Duration::ZERO;
         if size.neighbours > 0 && size.queue > 0 {
             let parts = part.bytes as f64 / size.queue as f64;
-            let transfer = part.width.terms().queue.mul_f64(parts);
+            let transfer = size.queue_time.mul_f64(parts);
             filled =
                 (transit.saturating_sub(transfer) * GAP_PER_QUEUE).min(size.latency + transfer);
         }
@@ -297,6 +310,8 @@ struct Size {
     neighbours: u64,
     /// The bytes that all streams together should keep queued.
     queue: u64,
+    /// The time that the link takes for them.
+    queue_time: Duration,
     /// The mean bytes that this stream had on the disks and in the round trip.
     off_link: u64,
     /// The least time that a part spent there.
@@ -348,10 +363,19 @@ impl Size {
         };
         // `host_time / time` is the number of streams. This rounds it, and subtracts the own stream.
         self.neighbours = scaled(1, period.host_time - time / 2, time);
-        self.queue = scaled(period.host_bytes, terms.queue, time);
+        let unbounded = scaled(period.host_bytes, terms.queue, time);
+        self.queue = match self.neighbours {
+            0 => unbounded.min(terms.queue_bytes_max),
+            // Equal shares need more parts in the queue than that bound has room for.
+            _ => unbounded,
+        };
+        self.queue_time = match unbounded > self.queue {
+            true => terms.queue.mul_f64(self.queue as f64 / unbounded as f64),
+            false => terms.queue,
+        };
         // Half a part is always added, so that a stream can regain its share from traffic that this host does not know
         // of.
-        let share = equal_share(terms.queue) + part_len_min / 2;
+        let share = equal_share(self.queue_time) + part_len_min / 2;
         // The lower of two periods, so that a single stall does not count.
         let off_link = scaled(period.off_link, PERIOD, time);
         let off_link = off_link.min(core::mem::replace(&mut self.off_link, off_link));

@@ -205,10 +205,10 @@ fn a_wide_window_fills_any_link_and_bounds_the_first_commit() {
 
 /// Beside its own stream, a commit crosses the link twice.
 #[test]
-fn at_10_gigabits_a_commit_queues_for_about_a_millisecond() {
+fn at_10_gigabits_a_commit_queues_for_about_half_a_millisecond() {
     let outcome = Link::new(10 * GIGABIT, 50 * MICROS, &[flash]).settled(Width::Narrow, 300);
     assert!(outcome.percent() >= 99, "{outcome:?}");
-    assert!(outcome.wait_max <= 1100 * MICROS, "{outcome:?}");
+    assert!(outcome.wait_max <= 700 * MICROS, "{outcome:?}");
 }
 
 #[test]
