@@ -189,7 +189,7 @@ impl Location {
     pub(super) fn read_through(&self, last: &Self, data: &mut [u8]) -> Result<()> {
         let (stored, rest) = data.split_at_mut(index(last.bytes.end - self.bytes.start));
         rest.fill(0);
-        self.image.read_at(self.bytes.start, stored)
+        self.image.read_clusters(self.bytes.start, stored)
     }
 
     /// Reports damage unless the digest that was `found` here is the `expected` one.

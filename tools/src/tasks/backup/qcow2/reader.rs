@@ -8,6 +8,10 @@ use std::collections::VecDeque;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
+
+use twinblk_host::disk_identity::path_of;
+use twinblk_host::files::open_direct;
 
 use super::super::error::{Result, damaged, reading};
 use super::super::files;
@@ -27,6 +31,8 @@ const WINDOW_ENTRIES: u64 = 512;
 /// Most L2 tables without any entry; the limit bounds the time spent on a damaged file. twinblk writes none. An
 /// interrupted `qemu-img commit` can leave as many as QEMU's table cache holds, which is half this number.
 const EMPTY_TABLES_MAX: usize = 1024;
+/// Shorter reads gain more from the kernel's readahead than they lose by the page cache.
+const DIRECT_LEN_MIN: usize = 1 << 20;
 
 /// What an image has for a cluster that it does not leave to its backing file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,6 +45,8 @@ pub(crate) enum Mapping {
 /// backing file.
 pub(crate) struct Image {
     file: File,
+    /// The same file with O_DIRECT, opened for the first long read; `None` if that has failed.
+    direct: OnceLock<Option<File>>,
     pub(crate) file_len: u64,
     l1_offset: u64,
     l1_entries: u64,
@@ -91,6 +99,7 @@ impl Image {
             (field(56, 4), field(60, 4) != 0, field(100, 4));
         Ok(Self {
             file,
+            direct: OnceLock::new(),
             file_len,
             l1_offset,
             l1_entries,
@@ -110,6 +119,16 @@ impl Image {
 
     pub(crate) fn read_at(&self, offset: u64, data: &mut [u8]) -> Result<()> {
         (self.file.read_exact_at(data, offset)).map_err(reading(&self.path))
+    }
+
+    /// Reads clusters that are adjacent in the file. A long run goes past the page cache, where a backup would only
+    /// displace the host's other files, and which takes as long as the hashing. Its `data` must be aligned for O_DIRECT.
+    pub(crate) fn read_clusters(&self, offset: u64, data: &mut [u8]) -> Result<()> {
+        let is_long = data.len() >= DIRECT_LEN_MIN && data.len().is_multiple_of(CLUSTER_LEN);
+        let open = || open_direct(&path_of(&self.file)).ok();
+        let direct = is_long.then(|| self.direct.get_or_init(open).as_ref());
+        let file = direct.flatten().unwrap_or(&self.file);
+        (file.read_exact_at(data, offset)).map_err(reading(&self.path))
     }
 
     /// Drops the file from the page cache, so that the next reads reach the storage.
