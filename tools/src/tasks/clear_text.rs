@@ -2,7 +2,8 @@
 //!
 //! Commands that copy data, such as `guest protect` and `snapshot clone`, pass both answers to [`super::exposure`],
 //! which refuses to copy encrypted data to unencrypted storage. The whole backing chain of an image is examined: an
-//! unencrypted overlay may have an encrypted backing file, and the copy contains the data of both.
+//! unencrypted overlay may have an encrypted backing file, and the copy contains the data of both. A source counts as
+//! encrypted if QEMU encrypts it, or if its host sees dm-crypt below it; an image on NFS, for example, does not.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -43,21 +44,23 @@ pub(super) fn cipher_of_disk(
     let Some(disk) = disk_of(definition, target) else {
         return Ok(None);
     };
-    let mut own = disks.iter().filter(|own| own.target == target);
-    if disk.is_encrypted || own.any(|own| own.is_encrypted) {
+    // `disk` tells only of the top image. The inventory tells of the whole backing chain, but lacks read-only disks.
+    let mut writable = disks.iter().filter(|other| other.target == target);
+    if disk.is_encrypted || writable.any(|chain| chain.is_encrypted) {
         return Ok(Some(Cipher::Qemu));
     }
     let layers = std::iter::once(disk.top).chain(disk.beneath);
     let sources = Vec::from_iter(layers.filter_map(|layer| layer.source));
+    // The files and devices of these layers, and of further backing files that only the images' headers name.
     let mut paths = hosts.libvirt.images_of(&sources)?;
     // A layer that is an NBD export of a twinblk resource is stored on that resource's backing disks.
-    let exports = sources.iter().filter(|own| local_export(own).is_some());
+    let exports = sources.iter().filter(|it| local_export(it).is_some());
     for resource in &hosts.config.resources {
-        if exports.clone().any(|own| is_export_of(own, &resource.name)) {
+        if exports.clone().any(|it| is_export_of(it, &resource.name)) {
             paths.extend(resource.data_disks(hosts.node).cloned());
         }
     }
-    let cipher_of = |path: &PathBuf| Cipher::if_seen(disk_encryption::of_disk(path));
+    let cipher_of = |path: &PathBuf| Cipher::if_on_dm_crypt(disk_encryption::of_disk(path));
     Ok(paths.iter().find_map(cipher_of))
 }
 
@@ -71,7 +74,7 @@ pub(crate) fn cipher_of_replica(
     cipher_in(answer.map_err(ErrorReport::from), resource)
 }
 
-/// The cipher of `resource` in a host's `answer`, which tells for each of its volumes whether it is encrypted.
+/// The cipher of `resource` in a host's `answer`, which tells for each `RESOURCE/VOLUME` whether it is encrypted.
 fn cipher_in(
     answer: Result<BTreeMap<String, Option<bool>>, ErrorReport>,
     resource: &str,
@@ -79,7 +82,7 @@ fn cipher_in(
     let volumes = answer.map_err(|it| cipher_unknown(it, resource))?;
     let mut own =
         (volumes.into_iter()).filter(|(name, _)| name.split('/').next() == Some(resource));
-    Ok(own.find_map(|(_, is_encrypted)| Cipher::if_seen(is_encrypted)))
+    Ok(own.find_map(|(_, is_encrypted)| Cipher::if_on_dm_crypt(is_encrypted)))
 }
 
 /// Refuses to copy an encrypted `resource` into a `new` one in `pools` that are not. Without pools, the copy is made
@@ -107,7 +110,7 @@ pub(crate) fn cipher_of_replaced(
     old: Option<bool>,
     of_peer: impl FnOnce() -> Result<Option<Cipher>, ErrorReport>,
 ) -> Result<Option<Cipher>, ErrorReport> {
-    old.map_or_else(of_peer, |_| Ok(Cipher::if_seen(old)))
+    old.map_or_else(of_peer, |_| Ok(Cipher::if_on_dm_crypt(old)))
 }
 
 #[cfg(test)]

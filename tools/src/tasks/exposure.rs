@@ -25,7 +25,7 @@ pub(crate) enum Cipher {
 impl Cipher {
     /// `DmCrypt` if the source is known to be on dm-crypt. An unknown source (`None`) counts as unencrypted: that is
     /// typically a filesystem without a block device, which has no dm-crypt below it.
-    pub(crate) fn if_seen(is_encrypted: Option<bool>) -> Option<Self> {
+    pub(crate) fn if_on_dm_crypt(is_encrypted: Option<bool>) -> Option<Self> {
         (is_encrypted == Some(true)).then_some(Self::DmCrypt)
     }
 }

@@ -1,4 +1,4 @@
-//! The output of `dump-md` and `show-gi` for people and for grep: each line is a word followed by `key:value`
+//! The output of `dump-md` and `show-gi` for people and for grep: most lines are a word followed by `key:value`
 //! pairs. Pure.
 //!
 //! `twinadm dump-md` shows a replica's on-disk metadata: the copies of its superblock, its activity log and its dirty
@@ -10,10 +10,15 @@
 //!
 //! - `ours`: the metadata belong to the configured resource, volume and node.
 //! - `in-sync-since`: the first view that listed the replica as in sync.
-//! - `in-sync-from`: the view from which a finished resync counts, provided that the cluster has committed that view.
-//! - `bitmap-base`: the replica from which the bitmap records the differences. `zeroes` stands for an all-zero disk.
-//!   With `none`, every block counts as different.
-//!   A new replica whose disk has data shows its own id here, or a digest of the data after `--assume-clean`.
+//! - `in-sync-from`: the proposed view that is to list the replica as in sync after a resync. The replica stores it
+//!   before the vote, so that it learns the outcome after a crash by asking whether that view was committed.
+//! - `may-be-ahead`, `may-be-behind`: under the asynchronous protocol A, this replica may have acknowledged writes that
+//!   its peer lacks, or may lack writes that its peer has acknowledged.
+//! - `bitmap-base`: the replica from which the bitmap records the differences. `zeroes` stands for an all-zero disk,
+//!   as `zero-proven` does. With `none`, every block counts as different. Two values name no other replica: its own id
+//!   marks a new replica whose disk has data, which no resync may overwrite unasked; and after `--assume-clean` it is a
+//!   digest of the data, which the peer's must equal.
+//! - `bits-coarse`, `coarse`: some dirty bits stem from a crash or a damaged page, so their blocks may well be equal.
 //! - `put-back`: the metadata are older than the node's record of them, as after a restore from a backup.
 //! - `unwritten` counts the bitmap pages that were never written, and `missing` those beyond the end of the area.
 //! - `unwritten-bits-set`: the unwritten pages count as all dirty, not as clean.

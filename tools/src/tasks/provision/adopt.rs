@@ -55,7 +55,7 @@ fn run(context: &Context, task: &Task, arguments: &cli::Adopt) -> Result<u8, Fai
     let progress = progress(found.each_ref().map(Option::as_ref), &source, path)?;
     if !arguments.decrypt.yes_decrypt && !matches!(progress, Progress::Both(_)) {
         let is_encrypted = Location::on(&source, path).is_encrypted(context);
-        let cipher = Cipher::if_seen(is_encrypted.map_err(|it| cipher_unknown(it, name))?);
+        let cipher = Cipher::if_on_dm_crypt(is_encrypted.map_err(|it| cipher_unknown(it, name))?);
         let copy = disks.iter().filter(|disk| disk.node == peer);
         let copy = copy.map(|disk| Location::on(peer, &disk.path));
         check_stays_encrypted(context, &path.to_string_lossy(), cipher, copy)?;
