@@ -168,7 +168,7 @@ impl Guest {
             probe: Probe::new(now),
             orders: Orders::new(now),
             starts: Starts::default(),
-            stopping: Stopping::after(OrderId(0)),
+            stopping: Stopping::default(),
             downtime: Downtime::default(),
             exits: Exits::default(),
             migration: Migration::default(),

@@ -45,10 +45,9 @@ pub(super) enum Action {
 }
 
 /// The progress of the shutdown request.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Request {
     /// The storage behind the guest's disk has to be checked first.
-    #[default]
     Unchecked,
     /// The storage was checked after the last request that failed to reach the guest.
     Inspected,
@@ -57,7 +56,7 @@ enum Request {
 }
 
 /// How a guest has to be stopped, and the progress of `on-demote`.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug)]
 pub(super) struct Stopping {
     /// The request in force. `No` is none, and `Migrates` lets the guest run while it is migrated away. `Asked` goes
     /// through all steps, including those that use force, and `Forced` kills at once.
@@ -80,12 +79,25 @@ pub(super) struct Stopping {
     unchecked_since: Option<OrderId>,
 }
 
+impl Default for Stopping {
+    fn default() -> Self {
+        Self::after(OrderId(0))
+    }
+}
+
 impl Stopping {
     /// The initial state of a stop request that begins after the order `last`.
-    pub(super) fn after(last: OrderId) -> Self {
+    fn after(last: OrderId) -> Self {
         Self {
+            stop: Stop::No,
+            step: 0,
+            step_deadline: None,
+            repeat_at: None,
+            guaranteed_requests: 0,
+            request: Request::Unchecked,
+            failed: false,
+            is_hypervisor_at_fault: false,
             unchecked_since: Some(last),
-            ..Self::default()
         }
     }
 
