@@ -475,7 +475,7 @@ impl Devices {
         for Use { node, what, path } in &self.used {
             let shown_path = shown(&path.value.to_string_lossy());
             if let Some(first) = seen.insert((*node, &path.value), what) {
-                // The same mistake on both nodes is reported only once.
+                // A use that repeats a path on both nodes is reported only once.
                 if reported.insert((&path.value, what)) {
                     let message = format!("{shown_path} is used twice: {first}, {what}");
                     found.at(Code::DeviceTwice, path.span, message, "write another path");

@@ -33,7 +33,7 @@ const PART_LEN_MIN: u64 = 64 << 10;
 const SLOW_PART_LEN_MIN: u64 = 16 << 10;
 /// A link is slow if it has never carried [`PART_LEN_MIN`] in this time.
 const PART_TIME: Duration = Duration::from_millis(1);
-/// Least number of parts in the windows of a link: one is on the link, one on the disks, and one is being prepared.
+/// Usual number of parts in the windows of a link: one is on the link, one on the disks, and one is being prepared.
 const PARTS: u64 = 3;
 /// The narrow queue of a link of more than about 4 Gbit/s. There the hosts' processors are often the limit, and a commit
 /// waits until they have copied and encrypted these bytes. With fewer, the stream loses more than a tenth.
@@ -249,7 +249,7 @@ impl Window {
         let mut filled = Duration::ZERO;
         if size.neighbours > 0 && size.queue > 0 {
             let parts = part.bytes as f64 / size.queue as f64;
-            let transfer = size.queue_time.mul_f64(parts);
+            let transfer = part.width.terms().queue.mul_f64(parts);
             filled =
                 (transit.saturating_sub(transfer) * GAP_PER_QUEUE).min(size.latency + transfer);
         }
@@ -310,8 +310,6 @@ struct Size {
     neighbours: u64,
     /// The bytes that all streams together should keep queued.
     queue: u64,
-    /// The time that the link takes for them.
-    queue_time: Duration,
     /// The mean bytes that this stream had on the disks and in the round trip.
     off_link: u64,
     /// The least time that a part spent there.
@@ -369,13 +367,13 @@ impl Size {
             // Equal shares need more parts in the queue than that bound has room for.
             _ => unbounded,
         };
-        self.queue_time = match unbounded > self.queue {
+        let queue_time = match unbounded > self.queue {
             true => terms.queue.mul_f64(self.queue as f64 / unbounded as f64),
             false => terms.queue,
         };
         // Half a part is always added, so that a stream can regain its share from traffic that this host does not know
         // of.
-        let share = equal_share(self.queue_time) + part_len_min / 2;
+        let share = equal_share(queue_time) + part_len_min / 2;
         // The lower of two periods, so that a single stall does not count.
         let off_link = scaled(period.off_link, PERIOD, time);
         let off_link = off_link.min(core::mem::replace(&mut self.off_link, off_link));

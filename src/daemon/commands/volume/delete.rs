@@ -293,8 +293,9 @@ fn check_may_leave(
     // A daemon that has just started connects before it has attached its disk.
     let are_up_to_date =
         |engine: &Snapshot| [engine.disk, engine.peer_disk] == [DiskState::UpToDate; 2];
-    if !local.wait_engine(Timeout::Thread, are_up_to_date) {
-        let engine = snapshot_of(local)?;
+    local.wait_engine(Timeout::Thread, are_up_to_date);
+    let engine = snapshot_of(local)?;
+    if !are_up_to_date(&engine) {
         let why = format!(
             "both replicas must be up to date: here {}, on {peer} {}",
             engine.disk, engine.peer_disk
