@@ -618,7 +618,15 @@ mod tests {
         sockets.add(everywhere.into(), OWN_TCP);
         TcpListener::bind(here).unwrap_err();
         sockets.close_tcp_sockets_except(Some(here));
-        let listener = TcpListener::bind(here).unwrap();
+        // A child that another test has just forked holds a copy of the closed socket until its exec.
+        let bind = |_| {
+            let bound = TcpListener::bind(here);
+            if bound.is_err() {
+                poll(&mut [], 10_u8).ok();
+            }
+            bound.ok()
+        };
+        let listener = (0..1000).find_map(bind).unwrap();
         sockets.add(listener.into(), OWN_TCP);
         sockets.close_tcp_sockets_except(Some(here));
         assert!(sockets.take_address(here).is_some());
