@@ -125,13 +125,11 @@ pub fn awaits_goal(record: &TaskRecord) -> bool {
 pub fn finish(record: &mut TaskRecord, unix_millis: Option<u64>) {
     use TaskKind::{Remove, ReplaceDisk, VolumeAdd};
     // An operator who has not seen `volume add --size` end repeats it, and must not get a second volume. So the record
-    // keeps its data for the repetition. A failed `--attach` is the exception: its error has already told the
-    // operator to continue with a command that names the volume.
-    let has_error_named_volume =
-        record.error.take().is_some() && record.command.iter().any(|word| word == "--attach");
-    if has_error_named_volume || !matches!(record.kind, VolumeAdd | ReplaceDisk | Remove) {
+    // keeps its data for the repetition.
+    if !matches!(record.kind, VolumeAdd | ReplaceDisk | Remove) {
         record.data.clear();
     }
+    record.error = None;
     (record.state, record.ended_unix_millis) = (TaskState::Done, unix_millis);
 }
 
