@@ -184,7 +184,7 @@ impl Switch<'_> {
         let intent = Intent::new(TaskKind::Transport, name);
         task::run(context, intent, |task| {
             let mut new = self.new_definition(&policy)?;
-            let steps = self.plan(&new)?;
+            let steps = self.plan(&new, task.previous().is_some())?;
             let executed = task.execute(&steps, |(action, text)| {
                 context.tell(text);
                 match action {
@@ -257,7 +257,11 @@ impl Switch<'_> {
     }
 
     /// The actions with their descriptions, after all checks.
-    fn plan(&self, new: &NewDefinition) -> Result<Vec<(Action, String)>, Failure> {
+    fn plan(
+        &self,
+        new: &NewDefinition,
+        is_resumed: bool,
+    ) -> Result<Vec<(Action, String)>, Failure> {
         let (name, mut steps) = (&self.resource.name, Vec::new());
         if self.arguments.transport == Some(Transport::VhostUser) {
             let nodes = [&self.hosts.here, &self.hosts.peer];
@@ -278,7 +282,12 @@ impl Switch<'_> {
                 versions.refuse_old()?;
                 versions.refuse_unknown()?;
             }
-            if !self.resource.vhost_user || statuses.iter().any(has_no_vhost_sockets) {
+            // A command that failed before it defined the guest may have saved the key here, and not sent it.
+            let may_be_unsent = is_resumed && new.differs;
+            if !self.resource.vhost_user
+                || may_be_unsent
+                || statuses.iter().any(has_no_vhost_sockets)
+            {
                 check_resource(self.hosts.context, name)?;
                 let text = format!("{name}: set vhost-user = true on both hosts");
                 steps.push((Action::SetKey, text));
