@@ -46,21 +46,27 @@ pub(crate) fn snapshot(context: &Context, verb: &SnapshotVerb) -> Result<u8, Fai
     }
 }
 
-/// Takes a snapshot on both hosts, or on the only one that is in sync. Refuses the name of an unusable snapshot.
+/// Takes a snapshot on both hosts, or on the only one that is in sync. Refuses the name of an unusable or
+/// partial snapshot.
 fn create(context: &Context, task: &Task, arguments: &cli::SnapshotCreate) -> Result<u8, Failure> {
     let SnapshotName { resource, name } = &arguments.snapshot;
     let listing = list(context, resource)?;
     if let Some((node, found)) = listing.named(name).next() {
         let what = format!("{resource} has a snapshot {name} already");
         let is_usable = listing.named(name).all(|(_, copy)| copy.state.is_usable());
-        if is_usable && listing.namesakes(name).is_none() {
+        // A failed attempt may have left one host's copy behind, and a host in sync is to have one, too.
+        let is_partial = listing.named(name).count() == 1
+            && listing.away.is_empty()
+            && ReplicaPair::of(context, resource)?.sole_replica().is_none();
+        if is_usable && !is_partial && listing.namesakes(name).is_none() {
             check_same_size(&listing, arguments)?;
             let taken = rfc3339_seconds(found.unix_millis);
             context.note(as_json(resource, &listing));
             return context.unchanged(&format!("{what}, of {taken}; no new one is taken"));
         }
         let next = format!("choose another name, or: twinadm snapshot remove {resource} {name}");
-        let why = format!("it is on {node}");
+        let only = if is_partial { " only" } else { "" };
+        let why = format!("it is on {node}{only}");
         return Err(Code::SnapshotExists.error(what, why).next(next).into());
     }
     if let Some(node) = listing.away.first() {
