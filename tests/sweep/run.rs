@@ -212,6 +212,11 @@ fn write(path: &str, text: &str) {
         file.set_permissions(fs::Permissions::from_mode(0o755))
             .unwrap();
     }
+    // The daemons take a new time of this directory for an upgrade of packages, and file times are the real ones.
+    if path.starts_with("/usr/bin/") {
+        let programs = fs::File::open("/usr/bin").unwrap();
+        programs.set_modified(std::time::UNIX_EPOCH).unwrap();
+    }
 }
 
 struct Refusal {
