@@ -7,20 +7,23 @@ use std::io::{self, Seek, SeekFrom};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use crc32c::{crc32c, crc32c_append};
-use nix::errno::Errno;
+use crc32c::crc32c_append;
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
-use nix::unistd::{Whence, lseek};
 use replicator::types::ByteLen;
 
+use crate::image::{chunk_len, next_data};
+
 /// Bytes read at each end of a disk, where all known formats have their signatures.
-const END_LEN: usize = 2 << 20;
+const END_LEN: u64 = 2 << 20;
+/// Most bytes of one read; the first one holds all signatures. It is small because glibc keeps a freed buffer for each
+/// thread that has checked a disk.
+const PIECE_LEN: u64 = 256 << 10;
 /// A device counts as blank only if this much at its start is zero, since data may begin at an offset.
 const HEAD_LEN: u64 = 32 << 20;
 /// The disk is divided into this many parts, and a sample is read at the start of each.
 const SAMPLE_COUNT: u64 = 64;
-const SAMPLE_LEN: usize = 4096;
-/// Most reads of a file's data, [`END_LEN`] each. This bounds how long the check delays the attach of a replica.
+const SAMPLE_LEN: u64 = 4096;
+/// Most ranges of a file's data that are read, [`END_LEN`] each. This bounds how long the check delays the attach of a replica.
 const READS_MAX: usize = 128;
 
 /// What is on a disk.
@@ -89,42 +92,18 @@ pub fn is_blank(disk: &Path, end: ByteLen) -> io::Result<bool> {
     if content_before(disk, end)? != Content::Nothing {
         return Ok(false);
     }
-    let (file, len, mut buffer) = open(disk, end)?;
-    for at in (0..len.min(HEAD_LEN)).step_by(END_LEN) {
-        if !is_zero(read(&file, &mut buffer[..at_most(END_LEN, len - at)], at)?) {
-            return Ok(false);
-        }
-    }
-    Ok(true)
-}
-
-/// Opens the disk. Returns the file, its length (at most `end`), and a buffer of up to [`END_LEN`] bytes.
-fn open(disk: &Path, end: ByteLen) -> io::Result<(File, u64, Vec<u8>)> {
-    let file = File::open(disk)?;
-    let len = Seek::seek(&mut &file, SeekFrom::End(0))?.min(end.0);
-    Ok((file, len, vec![0; at_most(END_LEN, end.0)]))
-}
-
-fn at_most(len: usize, limit: u64) -> usize {
-    usize::try_from(limit).map_or(len, |limit| limit.min(len))
+    Reader::open(disk, end)?.is_zero(0, HEAD_LEN)
 }
 
 /// Classifies the bytes before `end`, from both ends of that range and from samples between them.
 fn content_before(disk: &Path, end: ByteLen) -> io::Result<Content> {
-    let (file, len, mut buffer) = open(disk, end)?;
-    let begin = read(&file, &mut buffer, 0)?;
-    if let Some(what) = known_format(begin) {
+    let mut reader = Reader::open(disk, end)?;
+    if let Some(what) = known_format(reader.read(0, PIECE_LEN)?) {
         return Ok(Content::Known(what));
     }
-    if !is_zero(begin) {
-        return Ok(Content::Unknown);
-    }
-    let end = read(&file, &mut buffer, len.saturating_sub(END_LEN as u64))?;
-    if !is_zero(end) {
-        return Ok(Content::Unknown);
-    }
-    for nr in 1..SAMPLE_COUNT {
-        if !is_zero(read_sample(&file, &mut buffer, len, nr)?) {
+    let ends = [0, reader.len.saturating_sub(END_LEN)].map(|at| (at, END_LEN));
+    for (at, len) in ends.into_iter().chain(samples(reader.len)) {
+        if !reader.is_zero(at, len)? {
             return Ok(Content::Unknown);
         }
     }
@@ -137,11 +116,10 @@ fn content_before(disk: &Path, end: ByteLen) -> io::Result<Content> {
 /// # Errors
 /// If it cannot be read.
 pub fn sample_checksum(disk: &Path, end: ByteLen) -> io::Result<u32> {
-    let (file, len, mut buffer) = open(disk, end)?;
-    let mut likeness = crc32c(read(&file, &mut buffer, 0)?);
-    for nr in 1..SAMPLE_COUNT {
-        let place = read_sample(&file, &mut buffer, len, nr)?;
-        likeness = crc32c_append(likeness, place);
+    let mut reader = Reader::open(disk, end)?;
+    let mut likeness = 0;
+    for (at, len) in pieces(0, END_LEN).chain(samples(reader.len)) {
+        likeness = crc32c_append(likeness, reader.read(at, len)?);
     }
     Ok(likeness)
 }
@@ -155,31 +133,18 @@ pub fn is_still_zero(disk: &Path, end: ByteLen) -> Option<bool> {
     if !disk.is_file() {
         return Some(content_before(disk, end).ok()? == Content::Nothing);
     }
-    let file = File::open(disk).ok()?;
+    let mut reader = Reader::open(disk, end).ok()?;
     // Without read-ahead, which would turn reserved space into data before the next `lseek`.
-    posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_RANDOM).ok()?;
-    let mut buffer = vec![0; END_LEN];
+    posix_fadvise(&reader.file, 0, 0, PosixFadviseAdvice::POSIX_FADV_RANDOM).ok()?;
     let mut from = 0;
     for _ in 0..READS_MAX {
-        let at = match lseek(&file, from, Whence::SeekData) {
-            Ok(at) => at,
-            Err(Errno::ENXIO) => return Some(true),
-            Err(_) => return None,
-        };
-        let offset = u64::try_from(at).ok()?;
-        if offset >= end.0 {
+        let Some(at) = next_data(&reader.file, from).ok()?.filter(|at| *at < end.0) else {
             return Some(true);
-        }
-        let bytes = read(
-            &file,
-            &mut buffer[..at_most(END_LEN, end.0 - offset)],
-            offset,
-        )
-        .ok()?;
-        if !is_zero(bytes) {
+        };
+        if !reader.is_zero(at, END_LEN).ok()? {
             return Some(false);
         }
-        from = at + i64::try_from(bytes.len()).ok()?;
+        from = at + END_LEN;
     }
     None
 }
@@ -196,28 +161,53 @@ fn known_format(begin: &[u8]) -> Option<&'static str> {
     })
 }
 
-/// Reads sample `nr` of a disk of `len` bytes.
-fn read_sample<'b>(file: &File, buffer: &'b mut [u8], len: u64, nr: u64) -> io::Result<&'b [u8]> {
-    let at = len / SAMPLE_COUNT * nr;
-    read(file, &mut buffer[..at_most(SAMPLE_LEN, len - at)], at)
+/// The offset and length of each sample of a disk of `len` bytes.
+fn samples(len: u64) -> impl Iterator<Item = (u64, u64)> {
+    (1..SAMPLE_COUNT).map(move |nr| (len / SAMPLE_COUNT * nr, SAMPLE_LEN))
 }
 
-/// Reads until `buffer` is full or the file ends.
-fn read<'b>(file: &File, buffer: &'b mut [u8], at: u64) -> io::Result<&'b [u8]> {
-    let mut len = 0;
-    while len < buffer.len() {
-        match file.read_at(&mut buffer[len..], at + len as u64)? {
-            0 => break,
-            more => len += more,
-        }
+/// Cuts a range into pieces of at most [`PIECE_LEN`] bytes, each with its offset and length.
+fn pieces(at: u64, len: u64) -> impl Iterator<Item = (u64, u64)> {
+    (0..len.div_ceil(PIECE_LEN))
+        .map(move |nr| (at + nr * PIECE_LEN, PIECE_LEN.min(len - nr * PIECE_LEN)))
+}
+
+/// Reads the first `len` bytes of a disk, and leaves out whatever is asked for beyond them.
+struct Reader {
+    file: File,
+    len: u64,
+    buffer: Vec<u8>,
+}
+
+impl Reader {
+    fn open(disk: &Path, end: ByteLen) -> io::Result<Self> {
+        let mut file = File::open(disk)?;
+        let len = file.seek(SeekFrom::End(0))?.min(end.0);
+        let buffer = vec![0; chunk_len(0, PIECE_LEN)];
+        Ok(Self { file, len, buffer })
     }
-    Ok(&buffer[..len])
+
+    /// Reads at most [`PIECE_LEN`] bytes.
+    fn read(&mut self, at: u64, len: u64) -> io::Result<&[u8]> {
+        let piece = &mut self.buffer[..chunk_len(at, self.len.min(at + len))];
+        self.file.read_exact_at(piece, at)?;
+        Ok(piece)
+    }
+
+    fn is_zero(&mut self, at: u64, len: u64) -> io::Result<bool> {
+        for (at, len) in pieces(at, len) {
+            if !is_zero(self.read(at, len)?) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
 }
 
 /// Compares slices, which is many times faster than a loop over megabytes of single bytes.
 fn is_zero(bytes: &[u8]) -> bool {
-    static ZEROES: [u8; SAMPLE_LEN] = [0; SAMPLE_LEN];
-    let mut pieces = bytes.chunks(SAMPLE_LEN);
+    static ZEROES: [u8; 4096] = [0; 4096];
+    let mut pieces = bytes.chunks(ZEROES.len());
     pieces.all(|piece| piece == &ZEROES[..piece.len()])
 }
 
@@ -241,11 +231,28 @@ mod tests {
     #[test]
     fn a_disk_with_something_at_an_end_or_all_over_is_not_empty() {
         assert_eq!(with(&[0], 7), Content::Nothing);
-        for at in [0, 0x439, (64 << 20) - 1] {
+        for at in [0, 0x439, END_LEN - 1, (62 << 20) + 5000, (64 << 20) - 1] {
             assert_eq!(with(&[1], at), Content::Unknown, "{at}");
         }
         assert_eq!(with(&vec![7; 3 << 20], 30 << 20), Content::Unknown);
         assert!(content_of(Path::new("/nowhere")).is_err());
+    }
+
+    /// Two hosts compare this checksum, also while their versions differ.
+    #[test]
+    fn the_checksum_is_of_the_first_two_mebibytes_and_63_samples() {
+        let dir = TestDir::new("checksum");
+        let path = dir.join("disk");
+        let data = Vec::from_iter((0..251).cycle().take(4 << 20));
+        std::fs::write(&path, &data).unwrap();
+        for len in [1000, (1 << 20) + 512, 3 << 20] {
+            let mut read = data[..len.min(2 << 20)].to_vec();
+            for at in (1..64).map(|nr| len / 64 * nr) {
+                read.extend(&data[at..len.min(at + 4096)]);
+            }
+            let checksum = sample_checksum(&path, ByteLen(len as u64)).unwrap();
+            assert_eq!(checksum, crc32c::crc32c(&read), "{len}");
+        }
     }
 
     #[test]
