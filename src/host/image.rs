@@ -118,6 +118,14 @@ pub fn coalesce(ranges: impl IntoIterator<Item = Range<u64>>) -> Vec<Range<u64>>
 
 /// The first offset at or after `from` that may not be in a hole.
 pub fn next_data(file: &File, from: u64) -> io::Result<Option<u64>> {
+    next_data_on(fstatfs(file)?.filesystem_type(), file, from)
+}
+
+fn next_data_on(filesystem: FsType, file: &File, from: u64) -> io::Result<Option<u64>> {
+    // Several releases of ZFS report holes in place of data that were just written or cloned.
+    if filesystem == ZFS {
+        return Ok((from < file.metadata()?.len()).then_some(from));
+    }
     match lseek(file, from.cast_signed(), Whence::SeekData) {
         Ok(found) => Ok(Some(found.cast_unsigned().max(from))),
         Err(Errno::ENXIO) => Ok(None),
@@ -127,23 +135,19 @@ pub fn next_data(file: &File, from: u64) -> io::Result<Option<u64>> {
     }
 }
 
-/// The next range with data in a file that may just have been written or cloned. Several releases of ZFS report holes
-/// in place of such data, so there all of the file counts as data.
-pub fn next_extent_of_fresh(file: &File, from: u64) -> io::Result<Option<Range<u64>>> {
+/// From [`next_data`] to the next hole that is known.
+pub fn next_extent(file: &File, from: u64) -> io::Result<Option<Range<u64>>> {
     next_extent_on(fstatfs(file)?.filesystem_type(), file, from)
 }
 
 fn next_extent_on(filesystem: FsType, file: &File, from: u64) -> io::Result<Option<Range<u64>>> {
-    match filesystem {
-        ZFS => Ok((from < file.metadata()?.len()).then_some(from..u64::MAX)),
-        _ => next_extent(file, from),
-    }
-}
-
-/// From [`next_data`] to the next hole that is known.
-fn next_extent(file: &File, from: u64) -> io::Result<Option<Range<u64>>> {
-    let hole = |start: u64| lseek(file, start.cast_signed(), Whence::SeekHole);
-    Ok(next_data(file, from)?.map(|start| start..hole(start).map_or(u64::MAX, i64::cast_unsigned)))
+    let end = |start: u64| match filesystem {
+        ZFS => u64::MAX,
+        _ => {
+            lseek(file, start.cast_signed(), Whence::SeekHole).map_or(u64::MAX, i64::cast_unsigned)
+        }
+    };
+    Ok(next_data_on(filesystem, file, from)?.map(|start| start..end(start)))
 }
 
 #[cfg(test)]
@@ -152,11 +156,12 @@ mod tests {
 
     /// As in <https://github.com/openzfs/zfs/issues/15526>.
     #[test]
-    fn a_copy_reads_what_zfs_calls_a_hole() {
+    fn what_zfs_calls_a_hole_may_be_data() {
         let dir = test_common::TestDir::new("holes");
         let file = File::create(dir.join("image")).unwrap();
         file.set_len(1 << 20).unwrap();
         assert_eq!(next_extent_on(FsType(0), &file, 4096).unwrap(), None);
+        assert_eq!(next_data_on(ZFS, &file, 4096).unwrap(), Some(4096));
         let on_zfs = |from| next_extent_on(ZFS, &file, from).unwrap();
         assert_eq!(
             (on_zfs(4096), on_zfs(1 << 20)),

@@ -23,7 +23,7 @@ use nix::fcntl::{FallocateFlags, FcntlArg, OFlag, fallocate, fcntl};
 use nix::libc;
 use nix::sys::stat::fstat;
 use nix::sys::statfs::{EXT4_SUPER_MAGIC, TMPFS_MAGIC, fstatfs};
-use nix::unistd::{Whence, ftruncate, lseek};
+use nix::unistd::ftruncate;
 use thiserror::Error;
 
 use super::buffer::{BUFFER_ALIGN, BufferPool};
@@ -577,24 +577,6 @@ fn probe_route(file: &File) -> FileRoute {
     }
 }
 
-/// Whether every byte of `path` is known to read as zero without reading it: a regular file that is one hole. A block
-/// device proves nothing (it would have to be read whole, or discarded, and nothing is discarded without an order).
-///
-/// # Errors
-/// When it cannot be opened or asked.
-pub fn proves_zero(path: &Path) -> io::Result<bool> {
-    let file = File::open(path)?;
-    if !file.metadata()?.is_file() {
-        return Ok(false);
-    }
-    match lseek(&file, 0, Whence::SeekData) {
-        // ENXIO: no data from there to the end.
-        Err(Errno::ENXIO) => Ok(true),
-        Ok(_) => Ok(false),
-        Err(errno) => Err(errno.into()),
-    }
-}
-
 /// The error that the engine gets for an errno.
 pub fn disk_error(errno: Errno) -> DiskError {
     match errno {
@@ -728,19 +710,6 @@ mod tests {
         let reports = |path: &Path| reports_true_holes(&File::open(path).unwrap());
         assert!(reports(&in_memory.file("a.img", 8192)));
         assert!(!reports(Path::new("/proc/self/status")));
-    }
-
-    #[test]
-    fn only_a_whole_hole_proves_zero() {
-        let scratch = Scratch::on_disk();
-        let path = scratch.file("a.img", 1 << 20);
-        assert!(proves_zero(&path).unwrap());
-        std::fs::write(&path, [0; 4096]).unwrap();
-        assert!(
-            !proves_zero(&path).unwrap(),
-            "zeroes that were written are data"
-        );
-        assert!(!proves_zero(Path::new("/dev/null")).unwrap());
     }
 
     #[test]

@@ -215,7 +215,6 @@ mod tests {
 
     use super::*;
     use crate::io::FileRoute;
-    use crate::io::disk::proves_zero;
     use crate::io::tests::scratch::Scratch;
 
     const BLOCK: u64 = crate::types::BLOCK_LEN;
@@ -346,7 +345,7 @@ mod tests {
         let discard = |_: &Range<u64>| Ok(());
         let range = BLOCK..(1 << 20) - BLOCK;
         discard_and_write(&open(&path), &range, 64 << 10, discard).unwrap();
-        assert!(proves_zero(&path).unwrap());
+        assert_eq!(lseek(open(&path), 0, Whence::SeekData), Err(Errno::ENXIO));
     }
 
     #[test]

@@ -43,7 +43,7 @@ impl Disk {
     }
 
     fn next_data(&self, from: u64) -> Result<Option<Range<u64>>> {
-        image::next_extent_of_fresh(&self.file, from).map_err(cannot("read", &self.path))
+        image::next_extent(&self.file, from).map_err(cannot("read", &self.path))
     }
 }
 

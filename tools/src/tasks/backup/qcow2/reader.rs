@@ -10,6 +10,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
+use nix::unistd::{Whence, lseek};
 use twinblk_host::disk_identity::path_of;
 use twinblk_host::files::open_direct;
 
@@ -136,9 +137,11 @@ impl Image {
         files::evict(&self.file, 0);
     }
 
-    /// Whether the file has storage allocated at `offset`, as opposed to a hole.
+    /// Whether the file has storage allocated at `offset`, as opposed to a hole. ZFS may wrongly deny it, so this
+    /// only serves to free space.
     pub(crate) fn is_allocated(&self, offset: u64) -> bool {
-        files::next_data(&self.file, offset) == offset
+        let offset = offset.cast_signed();
+        lseek(&self.file, offset, Whence::SeekData) == Ok(offset)
     }
 
     fn bytes(&self, offset: u64, len: u64) -> Result<Vec<u8>> {
