@@ -33,6 +33,10 @@ pub fn check(arguments: &[OsString]) -> Result<(), clap::Error> {
 
 /// Reads a command line, in twinadm's order of words or in that of `drbdadm`.
 pub(crate) fn parse_as<P: Parser>(arguments: &[OsString]) -> Result<P, clap::Error> {
+    // The help pages take longer to make than most verbs take to run, and only a line that fails can need them.
+    if let Ok(parsed) = P::try_parse_from(arguments) {
+        return Ok(parsed);
+    }
     in_either_order(arguments, |arguments| {
         let mut command = with_help_pages(P::command());
         let mut matches = command.try_get_matches_from_mut(arguments)?;
