@@ -124,7 +124,7 @@ impl Monitor for GuestStateMonitor {
         if was_read || self.changed_passes > 0 || !known.is_empty() {
             let paths = self.watches.values().flat_map(|watch| &watch.paths);
             let board = node.daemon.board.clone();
-            let wake = move || board.wake_waiters();
+            let wake = move || board.announce();
             if let Err(error) = self.files.watch(&BTreeSet::from_iter(paths.cloned()), wake) {
                 tracing::debug!(%error, "changes of guests' states are found only by polling");
             }

@@ -114,7 +114,7 @@ impl Monitor for ReadinessMonitor {
     fn has_news(&self, daemon: &Daemon, board: &BoardState) -> bool {
         // A readiness problem names a host and its role, so a move makes it stale.
         self.followed != Some(daemon.resources().version())
-            || (self.served != served_here(daemon, board) && !readiness::problems(board).is_empty())
+            || (!readiness::problems(board).is_empty() && self.served != served_here(daemon, board))
     }
 
     fn run(&mut self, node: &Node) {

@@ -1,17 +1,13 @@
-//! The loop that runs the monitors: the daemon's background checks. A monitor runs one pass when its interval is over,
-//! or when it sees news on the board, the state that all threads of the daemon share.
+//! Runs the monitors: the daemon's background checks. A monitor runs one pass when its interval is over, or when it sees
+//! news on the board, the state that all threads of the daemon share.
 //!
-//! A pass may hang on a disk or on another node, so each monitor has a worker thread, and the loop itself only waits. A
-//! monitor whose pass hangs is not run again until that has ended; no other one is delayed by it. The workers start
-//! with the loop, so monitors keep running when the host can start no more threads.
+//! A pass may hang on a disk or on another node, so each monitor has a worker thread, and delays no other one. A worker
+//! keeps its own time. One more thread follows the board for all of them, so a change wakes only the workers that it
+//! concerns. All threads start with the node, so monitors keep running when the host can start no more.
 
 use std::io;
-use std::sync::Arc;
-use std::sync::mpsc::{self, Receiver, Sender};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-
-use replicator::io::clock;
-use replicator::types::Instant;
 
 use crate::commands::query::status::Reporter;
 use crate::peer::relay::PeerClient;
@@ -21,9 +17,10 @@ use crate::state::daemon::Daemon;
 use crate::state::history::History;
 use crate::state::placement::PlacementFile;
 use crate::state::shards::Shards;
+use twinblk_host::wait::{Wait, sleep};
 use twinblk_os::threads::{STACK_LEN, spawn_named};
 
-/// Longest sleep of the loop. It is woken for everything that it waits for.
+/// Longest sleep of a thread that is woken for everything that it waits for.
 pub(super) const IDLE: Duration = Duration::from_secs(3600);
 
 /// The handles that monitors have in common. Each pass borrows them, so a monitor holds only its own state, and the
@@ -43,7 +40,8 @@ pub(crate) trait Monitor: Send + 'static {
     /// Time until the next pass. Asked at the start and after each pass.
     fn interval(&self) -> Duration;
 
-    /// Whether a pass is due before the interval is over. Asked after changes of the board, which is locked meanwhile.
+    /// Whether a pass is due before the interval is over. Asked after each pass and after changes of the board, which is
+    /// locked meanwhile.
     fn has_news(&self, _daemon: &Daemon, _board: &BoardState) -> bool {
         false
     }
@@ -61,78 +59,91 @@ impl Monitors {
         self.0.push((name, Box::new(monitor)));
     }
 
-    /// Starts the loop. It ends when the node stops, which waits neither for it nor for a pass.
+    /// Starts the threads. They end when the node stops, which waits neither for them nor for a pass.
     pub(crate) fn start(self, node: Arc<Node>) -> io::Result<()> {
-        let (done, finished) = mpsc::channel();
-        let mut idle = Vec::new();
+        let mut slots = Vec::new();
         for (name, monitor) in self.0 {
-            let (worker, passes) = mpsc::channel();
-            let (node, done) = (Arc::clone(&node), done.clone());
-            spawn_named(name, STACK_LEN, move || work(&node, passes, &done))?;
-            idle.push(Scheduled::new(monitor, worker));
+            let (node, slot) = (Arc::clone(&node), Arc::<Slot>::default());
+            slots.push(Arc::clone(&slot));
+            spawn_named(name, STACK_LEN, move || work(&node, monitor, &slot))?;
         }
-        let run = move || schedule(&node.daemon, idle, &finished);
+        let run = move || follow_board(&node.daemon, &slots);
         spawn_named("monitors", STACK_LEN, run).map(drop)
     }
 }
 
-/// A worker's loop: runs one pass of the monitor that it is sent, and sends it back. The monitor owns the sender of
-/// `passes`, so the worker ends when the monitor is dropped.
-fn work(node: &Node, passes: Receiver<Scheduled>, done: &Sender<Scheduled>) {
-    for mut one in passes {
-        one.monitor.run(node);
-        // Fails only if the loop has ended.
-        done.send(Scheduled::new(one.monitor, one.worker)).ok();
-        node.daemon.board.wake_waiters();
-    }
+/// Where a worker leaves its monitor between two passes.
+#[derive(Default)]
+struct Slot {
+    /// Whoever needs both locks takes that of the board first.
+    resting: Mutex<Option<Resting>>,
+    became_due: Condvar,
 }
 
-/// A monitor with the time of its next pass.
-struct Scheduled {
+struct Resting {
     monitor: Box<dyn Monitor>,
-    due: Instant,
-    worker: Sender<Scheduled>,
+    is_due: bool,
 }
 
-impl Scheduled {
-    fn new(monitor: Box<dyn Monitor>, worker: Sender<Self>) -> Self {
-        Self {
-            due: clock::now().plus(monitor.interval()),
-            monitor,
-            worker,
+impl Slot {
+    fn lock(&self) -> MutexGuard<'_, Option<Resting>> {
+        // A panic ends the process anyway.
+        self.resting.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Wakes the worker if its monitor is resting and has news, or if the node stops. Returns whether it did.
+    fn wake_for_news(&self, daemon: &Daemon, board: &BoardState) -> bool {
+        let mut slot = self.lock();
+        let Some(resting) = slot.as_mut().filter(|resting| !resting.is_due) else {
+            return false;
+        };
+        resting.is_due = board.stopping || resting.monitor.has_news(daemon, board);
+        if resting.is_due {
+            self.became_due.notify_one();
         }
+        resting.is_due
+    }
+
+    /// Keeps `monitor` until its next pass is due. `None` if the node stops.
+    fn rest(&self, daemon: &Daemon, monitor: Box<dyn Monitor>) -> Option<Box<dyn Monitor>> {
+        let (interval, is_due) = (Wait::new(monitor.interval()), false);
+        *self.lock() = Some(Resting { monitor, is_due });
+        // Nobody has asked it about the changes during its pass. More of them may follow shortly.
+        if daemon.read(|board| self.wake_for_news(daemon, board)) {
+            sleep(daemon.board.batch_time());
+        }
+        let due = |slot: &mut Option<Resting>| slot.take_if(|resting| resting.is_due);
+        let early = interval.watch(&self.resting, &self.became_due, due).known();
+        let resting = early.or_else(|| self.lock().take())?;
+        (!daemon.read(|board| board.stopping)).then_some(resting.monitor)
     }
 }
 
-/// Sends each of the `idle` monitors to its worker when it is due, until the node stops. A monitor comes back through
-/// `finished` after its pass.
-fn schedule(daemon: &Daemon, mut idle: Vec<Scheduled>, finished: &Receiver<Scheduled>) {
-    // `generation` counts the board's changes, and `wakeups` the requests to look again without a change.
-    let version = |board: &BoardState| Some((board.generation, board.wakeups));
-    // The board's version when the monitors were last asked for news.
-    let mut seen = None;
-    loop {
-        let next = idle.iter().map(|scheduled| scheduled.due).min();
-        let timeout = next.map_or(IDLE, |at| at.since(clock::now()));
-        (daemon.board).wait_batched(timeout, |board| (version(board) != seen).then_some(()));
-        let due = daemon.read(|board| {
-            seen = version(board);
-            idle.extend(finished.try_iter());
-            let now = clock::now();
-            let is_due =
-                |one: &mut Scheduled| now >= one.due || one.monitor.has_news(daemon, board);
-            (!board.stopping).then(|| Vec::from_iter(idle.extract_if(.., is_due)))
+/// A worker's loop.
+fn work(node: &Node, mut monitor: Box<dyn Monitor>, slot: &Slot) {
+    while let Some(due) = slot.rest(&node.daemon, monitor) {
+        monitor = due;
+        monitor.run(node);
+    }
+}
+
+/// Asks the resting monitors for news after each change of the board, until the node stops.
+fn follow_board(daemon: &Daemon, slots: &[Arc<Slot>]) {
+    let (mut seen, mut is_stopping) = (None, false);
+    while !is_stopping {
+        (daemon.board).wait_batched(IDLE, |board| (Some(board.generation) != seen).then_some(()));
+        daemon.read(|board| {
+            (seen, is_stopping) = (Some(board.generation), board.stopping);
+            for slot in slots {
+                slot.wake_for_news(daemon, board);
+            }
         });
-        let Some(due) = due else { return };
-        for scheduled in due {
-            scheduled.worker.clone().send(scheduled).ok();
-        }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::sync::mpsc::RecvTimeoutError;
+    use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 
     use super::*;
     use crate::state::board::Board;
@@ -198,6 +209,24 @@ mod tests {
         assert!(hung.try_recv().is_err(), "one pass at a time");
         drop(release);
         hung.recv_timeout(TIMEOUT).unwrap();
+        stop(&board, &passes);
+    }
+
+    #[test]
+    fn news_during_a_pass_bring_the_next_one_forward() {
+        let (a, _b) = pair();
+        let board = a.for_monitors().daemon.board.clone();
+        let (release, released) = mpsc::channel::<()>();
+        let (monitor, passes) = reporting(IDLE, move || released.recv().unwrap_or_default());
+        Monitors(vec![("scripted", monitor)])
+            .start(a.for_monitors())
+            .unwrap();
+        board.update(|board| board.cut_off = true);
+        passes.recv_timeout(TIMEOUT).unwrap();
+        // The board does not change again.
+        release.send(()).unwrap();
+        passes.recv_timeout(TIMEOUT).unwrap();
+        drop(release);
         stop(&board, &passes);
     }
 

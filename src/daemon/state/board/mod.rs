@@ -148,11 +148,16 @@ impl Board {
         timeout: Duration,
         look: impl FnMut(&BoardState) -> Option<T>,
     ) -> Option<T> {
-        let count = u32::try_from(self.read(|state| state.resources.len())).unwrap_or(u32::MAX);
-        let batch_end = Deadline::after(BATCH_TIME_PER_RESOURCE * count);
+        let batch_end = Deadline::after(self.batch_time());
         let found = self.wait(timeout, look);
         sleep(batch_end.left());
         found
+    }
+
+    /// How long a thread that examines all resources lets changes gather.
+    pub(crate) fn batch_time(&self) -> Duration {
+        let count = self.read(|state| state.resources.len());
+        BATCH_TIME_PER_RESOURCE * u32::try_from(count).unwrap_or(u32::MAX)
     }
 
     /// Like [`Self::wait`], but woken only by changes of this resource, and by the daemon's stop.
@@ -181,15 +186,6 @@ impl Board {
             .into()
             .watch(&self.0.state, &self.0.changed, look)
             .known()
-    }
-
-    /// Makes the waiting threads check their conditions again, without counting a change. It is for a waiter whose
-    /// condition also depends on state outside the board.
-    pub(crate) fn wake_waiters(&self) {
-        // Taking the lock prevents a lost wake-up: each waiter is then either asleep, or has not checked its condition
-        // yet.
-        self.lock().wakeups += 1;
-        self.0.changed.notify_all();
     }
 
     /// Whether the data path has the resource, lacks it, or is removing it.

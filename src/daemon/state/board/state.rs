@@ -82,8 +82,6 @@ impl BoardState {
 pub(crate) struct BoardState {
     /// Grows with each change.
     pub(crate) generation: u64,
-    /// Grows whenever the waiting threads are woken although nothing has changed.
-    pub(crate) wakeups: u64,
     /// A condition variable for each resource that threads wait for. The waiters own it, so that it is gone when nobody
     /// waits, and a change then saves the system call of a notification.
     pub(crate) resource_changed: BTreeMap<ResourceId, Weak<Condvar>>,
