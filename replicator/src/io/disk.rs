@@ -606,7 +606,7 @@ pub(super) fn of_flush(errno: Errno) -> Errno {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::scratch::{Scratch, loop_device};
+    use super::super::tests::scratch::{Scratch, loop_device, reopen};
     use super::*;
 
     #[test]
@@ -619,7 +619,7 @@ mod tests {
         drop(disk);
         assert!(Disk::open(&path).unwrap_err().is_transient());
         drop(in_flight);
-        Disk::open(&path).unwrap();
+        reopen(&path);
     }
 
     #[test]

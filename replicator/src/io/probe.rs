@@ -275,7 +275,7 @@ impl Backend for Metered<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::io::tests::scratch::Scratch;
+    use crate::io::tests::scratch::{Scratch, reopen};
 
     #[test]
     fn a_closed_disk_is_free_although_it_is_probed_all_the_time() {
@@ -283,7 +283,7 @@ mod tests {
         let path = scratch.path("a.img");
         fs::write(&path, [1; 8192]).unwrap();
         for _ in 0..10 {
-            let disk = Disk::open(&path).unwrap();
+            let disk = reopen(&path);
             let (probe, open) = (DiskProbe::of(&disk), Arc::downgrade(&disk.file().open));
             std::thread::scope(|threads| {
                 threads.spawn(|| (0..20).for_each(|_| probe.run().unwrap()));

@@ -7,9 +7,9 @@ use std::path::Path;
 use nix::fcntl::{FallocateFlags, fallocate};
 
 use super::queues::{LEN, Rig, blocks, each, one_disk};
-use super::scratch::Scratch;
+use super::scratch::{Scratch, reopen};
 use crate::engine::{DiskCommand, DiskReply};
-use crate::io::disk::{Disk, DiskKind};
+use crate::io::disk::DiskKind;
 use crate::io::{Backend, BufferPool, DiskQueue, Holes, Portable, Survey, Token, Unmapping};
 use crate::types::{BLOCK_LEN, BlockCount, BlockRange, HoleMap, Instant, VolumeId, VolumeRow};
 
@@ -121,7 +121,7 @@ fn a_search_has_a_bounded_effort_and_the_next_one_goes_on() {
 fn a_search_ends_with_its_volume_and_counts_blocks_of_the_row() {
     let scratch = Scratch::in_memory();
     let paths = ["first", "second"].map(|name| scratch.file(name, LEN));
-    let disks = paths.iter().map(|path| Disk::open(path).unwrap()).collect();
+    let disks = paths.iter().map(|path| reopen(path)).collect();
     let row = VolumeRow::new(&[0, 1].map(|nr| (VolumeId(nr), BlockCount(500)))).unwrap();
     let queue = DiskQueue::new(row, disks, BufferPool::new(), Token(1 << 40));
     let backend = &mut Portable::new().unwrap();

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use nix::errno::Errno;
 
-use super::scratch::{Scratch, loop_device};
+use super::scratch::{Scratch, loop_device, reopen};
 use crate::engine::{DiskCommand, DiskReply, MetaPage, MetaRequest};
 use crate::io::disk::{Disk, DiskKind};
 use crate::io::disk_queue::{DiskQueue, DiskResult};
@@ -75,7 +75,7 @@ impl Rig<'_> {
 }
 
 pub(super) fn one_disk(path: &Path, pool: BufferPool, base: Token) -> DiskQueue {
-    let disk = Disk::open(path).unwrap();
+    let disk = reopen(path);
     DiskQueue::new(VolumeRow::only(VolumeId(0)), vec![disk], pool, base)
 }
 
@@ -166,7 +166,7 @@ fn zeroes_made_on_a_block_device_are_known_until_they_are_written() {
 fn metadata_requests_run_in_order_one_after_the_other() {
     each(|backend, path| {
         let pool = BufferPool::new();
-        let disk = Disk::open(path).unwrap();
+        let disk = reopen(path);
         let mut queue = MetaQueue::new(disk, ByteOffset(1 << 20), pool, Token(9 << 40));
         let page = |nr: u64, fill: u8| MetaPage {
             offset: ByteOffset(nr * 4096),
@@ -217,7 +217,7 @@ fn metadata_requests_run_in_order_one_after_the_other() {
 #[test]
 fn behind_a_failed_metadata_write_nothing_is_carried_out() {
     each(|backend, path| {
-        let disk = Disk::open(path).unwrap();
+        let disk = reopen(path);
         let mut queue = MetaQueue::new(disk, ByteOffset(0), BufferPool::new(), Token(9 << 40));
         let page = |offset: u64, fill: u8| MetaPage {
             offset: ByteOffset(offset),
@@ -259,7 +259,7 @@ fn volumes_end_to_end_read_as_one_array_and_land_on_their_own_devices() {
             path.to_owned(),
             scratch.file("last", 8 * 4096),
         ];
-        let disks = paths.iter().map(|path| Disk::open(path).unwrap()).collect();
+        let disks = paths.iter().map(|path| reopen(path)).collect();
         let row: Vec<_> = (0..)
             .zip(SIZES)
             .map(|(nr, size)| (VolumeId(nr), BlockCount(size)))
@@ -333,7 +333,7 @@ fn volumes_end_to_end_read_as_one_array_and_land_on_their_own_devices() {
 fn a_flush_that_fails_on_one_device_does_not_wait_for_the_others() {
     let scratch = Scratch::on_disk();
     let paths = [scratch.file("first", 4096), scratch.file("last", 4096)];
-    let disks = paths.iter().map(|path| Disk::open(path).unwrap()).collect();
+    let disks = paths.iter().map(|path| reopen(path)).collect();
     let row = [0, 1].map(|nr| (VolumeId(nr), BlockCount(1)));
     let row = VolumeRow::new(&row).unwrap();
     let mut queue = DiskQueue::new(row, disks, BufferPool::new(), Token(0));

@@ -4,8 +4,23 @@ use std::ffi::OsStr;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 use tempfile::TempDir;
+
+use crate::io::{Disk, OpenError};
+
+/// Opens a disk that the test may just have closed. A program that another test starts shares the old lock until its
+/// `exec`.
+pub(crate) fn reopen(path: &Path) -> Disk {
+    for _ in 0..10_000 {
+        match Disk::open(path) {
+            Err(OpenError::InUse { .. }) => std::thread::park_timeout(Duration::from_millis(1)),
+            result => return result.unwrap(),
+        }
+    }
+    panic!("{} stays in use", path.display());
+}
 
 /// A directory for files of a test, on a disk or in memory.
 pub(crate) struct Scratch(TempDir);
