@@ -15,7 +15,7 @@ use replicator::types::{Instant, ResourceId};
 use super::scheduler::{IDLE, Monitor, Node};
 use crate::report::decisions::note_local;
 use crate::report::errors::guest_fault;
-use crate::state::board::BoardState;
+use crate::state::board::{Board, BoardState};
 use crate::state::daemon::Daemon;
 use crate::state::guest_disks::halt_of;
 use crate::workloads::hypervisor::guest_clock::advance_clock;
@@ -31,8 +31,7 @@ const FAILURES_MAX: u32 = 25;
 /// An agent that does not answer occupies one of libvirt's workers.
 const PARALLEL_MAX: usize = 4;
 
-/// The guests whose clocks have to be checked, by the id of their QEMU process. Only monitors add to it. The scheduler
-/// looks for news after each monitor's pass, so it needs no other wake-up.
+/// The guests whose clocks have to be checked, by the id of their QEMU process.
 #[derive(Clone, Default)]
 pub(crate) struct ClockChecks(Arc<Guarded<BTreeMap<i32, Check>>>);
 
@@ -44,7 +43,7 @@ struct Check {
 }
 
 impl ClockChecks {
-    pub(super) fn request(&self, pid: i32, resource: ResourceId, control: Control) {
+    pub(super) fn request(&self, board: &Board, pid: i32, resource: ResourceId, control: Control) {
         let check = Check {
             resource,
             control,
@@ -52,6 +51,7 @@ impl ClockChecks {
             failures: 0,
         };
         self.0.lock().insert(pid, check);
+        board.announce();
     }
 }
 
@@ -122,8 +122,12 @@ impl Monitor for ClockMonitor {
             if let Some(resource) = node.daemon.resources().with_id(id)
                 && let Some(guest) = &resource.guest
             {
-                self.checks
-                    .request(pid, id, Control::of(guest, &node.daemon.libvirt()));
+                self.checks.request(
+                    &node.daemon.board,
+                    pid,
+                    id,
+                    Control::of(guest, &node.daemon.libvirt()),
+                );
             }
         }
         let mut checks = self.checks.0.lock();

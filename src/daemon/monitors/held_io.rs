@@ -171,7 +171,8 @@ impl HeldIoMonitor {
         let was_interrupted = std::mem::replace(&mut tracked.was_interrupted, seen.is_interrupted);
         // The guest's clock has stood still during the pause, so have it checked.
         if step == Step::Resume || was_interrupted && !seen.is_interrupted {
-            self.clocks.request(seen.pid, id, control.clone());
+            self.clocks
+                .request(&node.daemon.board, seen.pid, id, control.clone());
         }
         let (kind, text) = match step {
             Step::Leave | Step::Stop => return None,

@@ -232,8 +232,12 @@ impl ResumeMonitor {
         // A guest that an administrator had paused before stays paused.
         if pause.was_running {
             if let Some(resource) = resources.first() {
-                self.clocks
-                    .request(pause.pid, resource.id(), pause.control.clone());
+                self.clocks.request(
+                    &node.daemon.board,
+                    pause.pid,
+                    resource.id(),
+                    pause.control.clone(),
+                );
             }
             tracing::info!(
                 resource = pause.resources.first(),
