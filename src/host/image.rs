@@ -116,16 +116,8 @@ pub fn coalesce(ranges: impl IntoIterator<Item = Range<u64>>) -> Vec<Range<u64>>
     all
 }
 
-/// The first offset at or after `from` that may not be in a hole.
+/// The first offset at or after `from` that the filesystem does not call a hole. See [`may_hide_data`].
 pub fn next_data(file: &File, from: u64) -> io::Result<Option<u64>> {
-    next_data_on(fstatfs(file)?.filesystem_type(), file, from)
-}
-
-fn next_data_on(filesystem: FsType, file: &File, from: u64) -> io::Result<Option<u64>> {
-    // Several releases of ZFS report holes in place of data that were just written or cloned.
-    if filesystem == ZFS {
-        return Ok((from < file.metadata()?.len()).then_some(from));
-    }
     match lseek(file, from.cast_signed(), Whence::SeekData) {
         Ok(found) => Ok(Some(found.cast_unsigned().max(from))),
         Err(Errno::ENXIO) => Ok(None),
@@ -135,19 +127,22 @@ fn next_data_on(filesystem: FsType, file: &File, from: u64) -> io::Result<Option
     }
 }
 
-/// From [`next_data`] to the next hole that is known.
-pub fn next_extent(file: &File, from: u64) -> io::Result<Option<Range<u64>>> {
-    next_extent_on(fstatfs(file)?.filesystem_type(), file, from)
+/// Whether the file is on ZFS, of which several releases report holes in place of data that were just written or cloned.
+pub(crate) fn may_hide_data(file: &File) -> io::Result<bool> {
+    Ok(fstatfs(file)?.filesystem_type() == ZFS)
 }
 
-fn next_extent_on(filesystem: FsType, file: &File, from: u64) -> io::Result<Option<Range<u64>>> {
-    let end = |start: u64| match filesystem {
-        ZFS => u64::MAX,
-        _ => {
-            lseek(file, start.cast_signed(), Whence::SeekHole).map_or(u64::MAX, i64::cast_unsigned)
-        }
-    };
-    Ok(next_data_on(filesystem, file, from)?.map(|start| start..end(start)))
+/// The next range that a copy has to read: from `from` on, without the holes that are certain.
+pub fn next_extent(file: &File, from: u64) -> io::Result<Option<Range<u64>>> {
+    next_extent_if(may_hide_data(file)?, file, from)
+}
+
+fn next_extent_if(hides_data: bool, file: &File, from: u64) -> io::Result<Option<Range<u64>>> {
+    if hides_data {
+        return Ok((from < file.metadata()?.len()).then_some(from..u64::MAX));
+    }
+    let hole = |start: u64| lseek(file, start.cast_signed(), Whence::SeekHole);
+    Ok(next_data(file, from)?.map(|start| start..hole(start).map_or(u64::MAX, i64::cast_unsigned)))
 }
 
 #[cfg(test)]
@@ -156,13 +151,12 @@ mod tests {
 
     /// As in <https://github.com/openzfs/zfs/issues/15526>.
     #[test]
-    fn what_zfs_calls_a_hole_may_be_data() {
+    fn a_copy_reads_what_zfs_calls_a_hole() {
         let dir = test_common::TestDir::new("holes");
         let file = File::create(dir.join("image")).unwrap();
         file.set_len(1 << 20).unwrap();
-        assert_eq!(next_extent_on(FsType(0), &file, 4096).unwrap(), None);
-        assert_eq!(next_data_on(ZFS, &file, 4096).unwrap(), Some(4096));
-        let on_zfs = |from| next_extent_on(ZFS, &file, from).unwrap();
+        assert_eq!(next_extent_if(false, &file, 4096).unwrap(), None);
+        let on_zfs = |from| next_extent_if(true, &file, from).unwrap();
         assert_eq!(
             (on_zfs(4096), on_zfs(1 << 20)),
             (Some(4096..u64::MAX), None)

@@ -11,7 +11,7 @@ use crc32c::crc32c_append;
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use replicator::types::ByteLen;
 
-use crate::image::{chunk_len, next_data};
+use crate::image::{chunk_len, may_hide_data, next_data};
 
 /// Bytes read at each end of a disk, where all known formats have their signatures.
 const END_LEN: u64 = 2 << 20;
@@ -128,12 +128,17 @@ pub fn sample_checksum(disk: &Path, end: ByteLen) -> io::Result<u32> {
 /// not cover a file's data. May block, like any read.
 ///
 /// A block device is only sampled. In a file, every range that `SEEK_DATA` reports is read. The existence of such a
-/// range does not prove a write: space that `fallocate` has reserved becomes data, too, when somebody reads it.
+/// range does not prove a write: space that `fallocate` has reserved becomes data, too, when somebody reads it. A file
+/// on ZFS gets both checks.
 pub fn is_still_zero(disk: &Path, end: ByteLen) -> Option<bool> {
+    let seems_empty = || Some(content_before(disk, end).ok()? == Content::Nothing);
     if !disk.is_file() {
-        return Some(content_before(disk, end).ok()? == Content::Nothing);
+        return seems_empty();
     }
     let mut reader = Reader::open(disk, end).ok()?;
+    if may_hide_data(&reader.file).ok()? && !seems_empty()? {
+        return Some(false);
+    }
     // Without read-ahead, which would turn reserved space into data before the next `lseek`.
     posix_fadvise(&reader.file, 0, 0, PosixFadviseAdvice::POSIX_FADV_RANDOM).ok()?;
     let mut from = 0;

@@ -147,7 +147,7 @@ pub(super) fn can_punch(path: &Path) -> bool {
 
 /// The first byte from `offset` on that may not be in a hole; `u64::MAX` if there is none.
 pub(super) fn next_data(file: &File, offset: u64) -> u64 {
-    image::next_data(file, offset).map_or(offset, |found| found.unwrap_or(u64::MAX))
+    image::next_extent(file, offset).map_or(offset, |found| found.map_or(u64::MAX, |it| it.start))
 }
 
 /// Has Linux start to write the dirty pages from `offset` on, and drop the clean ones.

@@ -10,9 +10,9 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
-use nix::unistd::{Whence, lseek};
 use twinblk_host::disk_identity::path_of;
 use twinblk_host::files::open_direct;
+use twinblk_host::image::next_data;
 
 use super::super::error::{Result, damaged, reading};
 use super::super::files;
@@ -140,8 +140,7 @@ impl Image {
     /// Whether the file has storage allocated at `offset`, as opposed to a hole. ZFS may wrongly deny it, so this
     /// only serves to free space.
     pub(crate) fn is_allocated(&self, offset: u64) -> bool {
-        let offset = offset.cast_signed();
-        lseek(&self.file, offset, Whence::SeekData) == Ok(offset)
+        next_data(&self.file, offset).is_ok_and(|found| found == Some(offset))
     }
 
     fn bytes(&self, offset: u64, len: u64) -> Result<Vec<u8>> {
