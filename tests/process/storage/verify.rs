@@ -184,11 +184,8 @@ fn a_lost_record_of_differences_permits_no_repair_and_ends_with_a_verify() {
     assert_contains!(refused, "may know of differences");
 
     std::fs::remove_file(cluster.state_dir(B).join("unreadable.differences")).unwrap();
-    // A verify counts only if it ends in a later second than the loss.
-    wait_until("the advice has helped", TIMEOUT, || {
-        cluster.adm(A, &["verify", RES, "--wait"]).ok();
-        !says("W0372")
-    });
+    cluster.adm(A, &["verify", RES, "--wait"]).ok();
+    wait_until("the advice has helped", TIMEOUT, || !says("W0372"));
 }
 
 #[test]

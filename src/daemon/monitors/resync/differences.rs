@@ -33,10 +33,18 @@ const FINDINGS_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 pub(super) struct KnownDifferences {
     /// The result of the verify that has found them, by the name of the resource.
     known: Stored<BTreeMap<String, LastVerify>>,
-    /// When to ask the other node whether the known differences of a resource are repaired.
-    ask_at: BTreeMap<ResourceId, Instant>,
+    /// When the other node was last asked whether the known differences of a resource are repaired.
+    asked: BTreeMap<ResourceId, Asked>,
     /// This node's newest period as Primary, by resource.
     served: BTreeMap<ResourceId, PrimaryPeriod>,
+}
+
+/// The moment of a question to the other node.
+#[derive(Clone, Copy, Debug)]
+struct Asked {
+    at: Instant,
+    /// [`Snapshot::verifies_begun`] at that time.
+    verifies: u64,
 }
 
 /// A period in which this node is Primary.
@@ -65,7 +73,7 @@ impl KnownDifferences {
         let kind = Kind::new(Format::JSON, OnDamage::SetAside, OnFull::Retry);
         Self {
             known: Stored::open(kind.at(daemon.state_dir(), NAME), assume),
-            ask_at: BTreeMap::new(),
+            asked: BTreeMap::new(),
             served: BTreeMap::new(),
         }
     }
@@ -79,8 +87,9 @@ impl KnownDifferences {
         self.known.get().keys().cloned().collect()
     }
 
-    /// Whether to ask the other node, which is Primary now, if the replicas have become equal. That is due at the end
-    /// of each of its verifies, and also periodically, since a short verify may go unnoticed here.
+    /// Whether to ask the other node, which is Primary now, if the replicas have become equal. That is due after
+    /// each of its verifies, also one that began and ended between two checks. It is repeated periodically, since an
+    /// answer may be lost.
     pub(super) fn should_ask_if_settled(
         &mut self,
         name: &str,
@@ -90,19 +99,18 @@ impl KnownDifferences {
         let id = ResourceId::of_name(name);
         let other_serves = engine.peer_role == Role::Primary;
         if !(self.known.get().contains_key(name) && other_serves) {
-            self.ask_at.remove(&id);
+            self.asked.remove(&id);
             return false;
         }
-        // The peer is verifying now: make the question due as soon as that ends.
         if engine.replication == ReplicationState::VerifyT {
-            self.ask_at.insert(id, now);
             return false;
         }
-        let later = now.plus(REPAIR_QUERY_INTERVAL);
-        let at = self.ask_at.entry(id).or_insert(later);
-        let is_due = now >= *at;
+        let asked = |verifies| Asked { at: now, verifies };
+        let last = self.asked.entry(id).or_insert(asked(0));
+        let is_due =
+            engine.verifies_begun != last.verifies || now.since(last.at) >= REPAIR_QUERY_INTERVAL;
         if is_due {
-            *at = later;
+            *last = asked(engine.verifies_begun);
         }
         is_due
     }
@@ -191,6 +199,7 @@ mod tests {
     use twinblk_api::Code;
 
     use super::*;
+    use crate::report::status::tests::serving;
     use crate::tests::pair;
 
     #[test]
@@ -206,6 +215,30 @@ mod tests {
             is_settled(&status, &status.resources[0].name, Some(&ending(10)))
         });
         assert_eq!(settled, [false, true, true]);
+    }
+
+    #[test]
+    fn the_other_node_is_asked_once_after_each_verify_however_short_and_then_periodically() {
+        let (_a, b) = pair();
+        let mut found = KnownDifferences::open(&b.daemon());
+        found.note("web", Some(LastVerify::default()));
+        let mut engine = serving().engine;
+        (engine.role, engine.peer_role) = (Role::Secondary, Role::Primary);
+        let (idle, verifying) = (ReplicationState::Established, ReplicationState::VerifyT);
+        for (second, replication, begun, asks) in [
+            (0, idle, 0, false),
+            (1, idle, 1, true),
+            (2, idle, 1, false),
+            (3, verifying, 2, false),
+            (4, idle, 2, true),
+            (13, idle, 2, false),
+            (14, idle, 2, true),
+        ] {
+            (engine.replication, engine.verifies_begun) = (replication, begun);
+            let now = Instant::ZERO.plus(Duration::from_secs(second));
+            let is_due = found.should_ask_if_settled("web", &engine, now);
+            assert_eq!(is_due, asks, "at {second} s");
+        }
     }
 
     #[test]
