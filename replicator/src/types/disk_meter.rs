@@ -96,7 +96,7 @@ impl DiskMeter {
     }
 
     /// A range was zeroed or freed. Its own time says nothing, but other requests have waited for it.
-    pub(crate) fn note_zeroes(&mut self, now: Instant, len: u64) {
+    pub fn note_zeroes(&mut self, now: Instant, len: u64) {
         let work = ZEROES_WORK_MIN + len / UNIT_LEN;
         self.unflushed += work;
         self.advance(now, work);
