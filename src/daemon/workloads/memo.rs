@@ -11,10 +11,11 @@
 //! incoming
 //! departs
 //! asked 81234567890
+//! destroyed 81234567890
 //! exits {"watched":null,"last":"shutdown","unacknowledged":"shutdown"}
 //! ```
 //!
-//! `asked` is a time of the clock that counts since the host booted, in nanoseconds. Other lines are ignored: a newer
+//! Times are those of the clock that counts since the host booted, in nanoseconds. Other lines are ignored: a newer
 //! version may have written them.
 //!
 //! The memo is what the guest's state machine cannot learn again from libvirt:
@@ -27,6 +28,7 @@
 //! | `made` | twinblk created it paused, and may resume it |
 //! | `incoming`, `departs` | it is the unconfirmed target, or the source, of a live migration |
 //! | `asked` | when twinblk last asked it to shut down |
+//! | `destroyed` | when twinblk last told the hypervisor to destroy it |
 //! | `exits` | how its processes have ended |
 
 use std::io;
@@ -114,8 +116,11 @@ fn text(head: &str, memo: &Memo) -> String {
     ] {
         text += if is_so { word } else { "" };
     }
-    if let Some(at) = memo.asked_to_go {
-        text += &format!("asked {}\n", at.0);
+    for (at, word) in [
+        (memo.asked_to_go, "asked"),
+        (memo.destroyed_at, "destroyed"),
+    ] {
+        text.extend(at.map(|at| format!("{word} {}\n", at.0)));
     }
     text
 }
@@ -133,6 +138,7 @@ fn parse(text: &str, head: &str) -> Memo {
             ("incoming", _) => memo.is_incoming = true,
             ("departs", _) => memo.departs = true,
             ("asked", at) => memo.asked_to_go = at.parse().ok().map(Instant),
+            ("destroyed", at) => memo.destroyed_at = at.parse().ok().map(Instant),
             _ => {}
         }
     }
@@ -157,7 +163,7 @@ mod tests {
         let open = |domain| MemoFile::open(&guardians, "vm-web", domain);
         assert_eq!(open("web").known(), Memo::default());
         let asked_to_go = Some(Instant(81_234_567_890));
-        for bits in 0..128_u8 {
+        for bits in 0..=u8::MAX {
             let memo = Memo {
                 by_hand: bits & 1 != 0,
                 in_hand: bits & 2 != 0,
@@ -166,6 +172,7 @@ mod tests {
                 was_away: bits & 16 != 0,
                 is_incoming: bits & 32 != 0,
                 departs: bits & 64 != 0,
+                destroyed_at: (bits & 128 != 0).then_some(Instant(7)),
             };
             open("web").note(memo, ExitMemo::default());
             assert_eq!(open("web").known(), memo);

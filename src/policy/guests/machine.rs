@@ -560,7 +560,7 @@ impl Guest {
         if process.demand() == Some(Demand::Replace) {
             return self.request_start();
         }
-        let exit = if self.stopping.awaits_end() || process.has_departed() {
+        let exit = if self.is_end_ordered() || process.has_departed() {
             Exit::Ordered
         } else if process.killed().is_some() || is_fenced {
             Exit::Killed
@@ -573,6 +573,11 @@ impl Guest {
         };
         self.downtime
             .note_exit(self.now, exit, self.conditions.standby);
+    }
+
+    /// Whether a stop request waits for the end of the process, or the hypervisor is still destroying it for one.
+    fn is_end_ordered(&self) -> bool {
+        self.stopping.awaits_end() || self.downtime.is_being_destroyed(self.now)
     }
 
     /// Applies the result of a finished order to the part of the machine that it concerns.
@@ -688,7 +693,7 @@ impl Guest {
                 .as_ref()
                 .is_some_and(|process| process.killed().is_none());
             // The process has survived a `Destroy`, and no stop is pending, so a later exit has another cause.
-            if is_unsignalled && self.orders.is_idle() && !self.stopping.awaits_end() {
+            if is_unsignalled && self.orders.is_idle() && !self.is_end_ordered() {
                 self.exits.withdraw_kill();
             }
             self.exits.note_alive(alive);
@@ -909,6 +914,7 @@ impl Guest {
             }
             Some(Action::Destroy) => {
                 self.note_kill(KillReason::Forced);
+                self.downtime.note_destroy(self.now);
                 self.orders.submit(GuestAction::Destroy, out);
             }
             Some(Action::Kill) => self.kill(KillReason::Forced, out),

@@ -100,8 +100,9 @@ struct StopRequest<'a> {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum StopEnd {
     Off,
-    /// The guest has failed to stop, or the daemon is shutting down.
     Failed,
+    /// The daemon is shutting down or restarting.
+    Interrupted,
     TimedOut,
 }
 
@@ -170,7 +171,7 @@ fn await_stop(request: &StopRequest<'_>, progress: &mut Progress<'_>) -> StopEnd
             .since(clock::now());
         let ended = daemon.wait(left.min(progress.silence_left()), |board| {
             let end = stop_end(&board.known(id).guest, request.stop_request_id);
-            end.or(board.stopping.then_some(StopEnd::Failed))
+            end.or(board.stopping.then_some(StopEnd::Interrupted))
         });
         match ended {
             Some(StopEnd::Off) if clock::now().since(begun) >= WORTH_TELLING => {
@@ -191,6 +192,12 @@ fn still_runs_report(request: &StopRequest<'_>, end: StopEnd) -> ErrorReport {
     let (resource, domain) = (local.resource, request.domain);
     let (stop, shutdown_timeout) = (request.stop, request.shutdown_timeout);
     let (name, node) = (&resource.name, local.node_name());
+    if end == StopEnd::Interrupted {
+        let what = format!("{name} stays on {node}: {domain} has not stopped yet");
+        return Code::GuestStays
+            .error(what, "twinblkd was stopped or restarted meanwhile")
+            .next("run the command again");
+    }
     if service_of(resource).is_some() {
         let what = format!("{name} stays on {node}: its service has not stopped");
         let why = "a unit does not end, or a filesystem cannot be unmounted";

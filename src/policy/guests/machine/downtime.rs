@@ -27,6 +27,9 @@ const LATE_SHUTDOWN_WINDOW: Duration = Duration::from_secs(30 * 60);
 /// Like [`LATE_SHUTDOWN_WINDOW`], on a node in standby. A later shutdown there is caused by an operator or by a reboot
 /// of the host. If the guest were restarted, it would be killed with its host.
 const LATE_SHUTDOWN_WINDOW_IN_STANDBY: Duration = Duration::from_secs(60);
+/// An exit within this time after twinblk has told the hypervisor to destroy the guest is the result of that. libvirt
+/// waits 15 s for QEMU to obey SIGTERM, and then for SIGKILL to work.
+const DESTROY_WINDOW: Duration = Duration::from_secs(60);
 /// Delay before a guest that shut down late is restarted. The move that requested the shutdown can continue meanwhile,
 /// and anybody who wanted the guest off is using its disk by then.
 const RESTART_DELAY: Duration = Duration::from_secs(20);
@@ -83,6 +86,8 @@ pub(super) enum Exit {
 pub(super) struct Downtime {
     /// When the guest was last asked to shut down. An exit soon afterwards is attributed to that request.
     shutdown_requested_at: Option<Instant>,
+    /// When the hypervisor was last told to destroy the guest. Its report does not say who has told it.
+    destroyed_at: Option<Instant>,
     /// When the process exited unexpectedly; cleared once the hypervisor has said why.
     unexplained_since: Option<Instant>,
     /// Somebody has switched the guest off on purpose.
@@ -110,6 +115,7 @@ impl Downtime {
         self.under_repair = memo.in_hand;
         self.was_away = memo.was_away;
         self.shutdown_requested_at = memo.asked_to_go;
+        self.destroyed_at = memo.destroyed_at;
     }
 
     /// The fields that have to survive a restart of the daemon.
@@ -119,6 +125,7 @@ impl Downtime {
             in_hand: self.under_repair,
             was_away: self.was_away,
             asked_to_go: self.shutdown_requested_at,
+            destroyed_at: self.destroyed_at,
             ..Memo::default()
         }
     }
@@ -172,15 +179,15 @@ impl Downtime {
 
     /// Notes that the guest is being created.
     pub(super) fn note_start(&mut self) {
-        self.late = None;
+        (self.late, self.destroyed_at) = (None, None);
     }
 
     /// Notes that a new process was found.
     pub(super) fn note_process(&mut self, is_first_probe: bool) {
         *self = Self {
-            // A process that the first probe finds may predate this daemon, so the saved shutdown request applies to
-            // it.
+            // A process that the first probe finds may predate this daemon, so the saved requests apply to it.
             shutdown_requested_at: self.shutdown_requested_at.filter(|_| is_first_probe),
+            destroyed_at: self.destroyed_at.filter(|_| is_first_probe),
             used_since: self.used_since,
             ..Self::default()
         };
@@ -188,6 +195,15 @@ impl Downtime {
 
     pub(super) fn note_shutdown_request(&mut self, now: Instant) {
         self.shutdown_requested_at = Some(now);
+    }
+
+    pub(super) fn note_destroy(&mut self, now: Instant) {
+        self.destroyed_at = Some(now);
+    }
+
+    /// Whether an exit now is twinblk's doing, even if the command or the daemon that has ordered it has ended.
+    pub(super) fn is_being_destroyed(&self, now: Instant) -> bool {
+        (self.destroyed_at).is_some_and(|at| now.since(at) < DESTROY_WINDOW)
     }
 
     /// Notes the end of the process; `standby`: this node is in standby.
@@ -235,7 +251,7 @@ impl Downtime {
         stays: bool,
         standby: bool,
     ) {
-        if self.was_away {
+        if self.was_away || self.is_being_destroyed(now) {
             return;
         }
         // This is a late shutdown, unless the previous daemon process recorded it as deliberate.

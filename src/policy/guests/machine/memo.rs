@@ -33,4 +33,6 @@ pub struct Memo {
     /// When the guest was last asked to shut down. A shutdown soon afterwards is attributed to that request, and does
     /// not keep the guest off.
     pub asked_to_go: Option<Instant>,
+    /// When the hypervisor was last told to end the guest by force. It goes on with that without the daemon.
+    pub destroyed_at: Option<Instant>,
 }

@@ -9,7 +9,7 @@ use super::*;
 use crate::guests::exit::{Exit, Kill};
 
 /// Runs for `seconds`, and answers every order.
-fn settle(host: &mut Host, seconds: u32) {
+pub(super) fn settle(host: &mut Host, seconds: u32) {
     for _ in 0..seconds {
         for _ in 0..10 {
             let Some((_, order)) = host.asked else { break };
@@ -19,7 +19,7 @@ fn settle(host: &mut Host, seconds: u32) {
     }
 }
 
-fn stop(host: &mut Host, stop: Stop) {
+pub(super) fn stop(host: &mut Host, stop: Stop) {
     host.tell(|guest, now, out| guest.handle_stop(now, stop, out));
 }
 

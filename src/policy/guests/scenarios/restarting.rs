@@ -10,6 +10,7 @@
 //!
 //! `Ended::ByHand` means that the guest shut down cleanly, and `Ended::ByOthers` that somebody destroyed or saved it.
 
+use super::exits::{settle, stop};
 use super::starting::fails;
 use super::stopping::{asked_in_vain, seconds_until_made};
 use super::*;
@@ -149,6 +150,32 @@ fn a_guest_that_was_asked_to_go_by_the_previous_daemon_starts_again() {
             waited.is_none_or(|seconds| seconds >= 15),
             "a tool has time to connect"
         );
+    }
+}
+
+/// Scenario: the daemon was restarted while libvirt destroyed a guest for a move. The guest then stayed off on both
+/// hosts, as if somebody had destroyed it by hand.
+#[test]
+fn a_guest_that_the_previous_daemon_began_to_destroy_starts_again() {
+    for (seconds_left, starts) in [(0, true), (2, true), (90, false)] {
+        let mut host = Host::running();
+        host.guest.settings.on_demote = vec![StopStep::Destroy];
+        stop(&mut host, Stop::Asked);
+        assert!(matches!(host.asked, Some((_, GuestAction::Destroy))));
+        let mut host = host.restarted();
+        if seconds_left == 0 {
+            host.ends(Ended::ByOthers);
+        }
+        host.answers(GuestAction::Look);
+        host.becomes(activation(1, PrimaryChange::None, None));
+        if seconds_left > 0 {
+            settle(&mut host, seconds_left);
+            host.ends(Ended::ByOthers);
+        }
+        settle(&mut host, 5);
+        let outcome = (host.made == 2, host.guest.is_switched_off());
+        assert_eq!(outcome, (starts, !starts), "{seconds_left}");
+        assert_eq!(host.guest.stays_off().is_none(), starts);
     }
 }
 
