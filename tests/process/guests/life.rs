@@ -23,8 +23,10 @@ const MANUAL: [&str; 4] = [
     include_str!("../../../docs/snapshots.md"),
 ];
 
-/// For a small guest without a screen, on hosts without a network.
-const INSTALL_OPTIONS: &str = "--vcpus 1 --network none --graphics none --noautoconsole --wait 3";
+/// For a small guest without a screen, on hosts without a network. It is emulated, since a virtual machine may offer a
+/// `/dev/kvm` under which no guest boots.
+const INSTALL_OPTIONS: &str =
+    "--virt-type qemu --vcpus 1 --network none --graphics none --noautoconsole --wait 3";
 
 struct Story {
     cluster: Cluster,
