@@ -170,7 +170,9 @@ impl Mover {
             }
             *message += &match absent.stopped {
                 0 => format!("; {domain} runs there"),
-                _ => format!("; {domain} does not run there: another command has stopped it"),
+                _ => format!(
+                    "; {domain} does not run there: it was switched off or stopped meanwhile"
+                ),
             };
         }
         name_kill(outcome, resource, kill)

@@ -87,7 +87,7 @@ fn a_stopped_guest_stays_off_on_the_target() {
 #[test]
 fn a_guest_that_is_stopped_during_a_move_or_drain_is_not_waited_for() {
     for (line, ending) in [
-        ("move web kvm-b", "another command has stopped it"),
+        ("move web kvm-b", "it was switched off or stopped meanwhile"),
         ("node drain", "kvm-b"),
     ] {
         let (a, b) = pair();
@@ -116,7 +116,7 @@ fn a_guest_that_a_cluster_stop_keeps_off_is_not_waited_for() {
     a.set_guest(Guest::ShutDown);
 
     let message = moving.finish().assert_changed();
-    assert!(message.ends_with("has stopped it"), "{message}");
+    assert!(message.ends_with("stopped meanwhile"), "{message}");
     assert!(!a.runs_guest() && !b.runs_guest());
     a.run("cluster start").assert_changed();
     stopping.finish().assert_refused(Code::PowerRefused);
