@@ -147,6 +147,12 @@ impl Subject {
         self.guest.tell(libvirt, Key::Write)?;
         self.before = self.guest.record()?;
         self.slow_exit = self.guest.enter(libvirt, self.condition)?;
+        // An end just before the host's shutdown would count as part of that.
+        if self.condition == Condition::Off && self.is_managed {
+            wait_until("kvm-b knows that the guest stays off", TIMEOUT, || {
+                cluster.survival(B, &self.resource)["verdict"] == "no"
+            })?;
+        }
         cluster.note(format!("{} is in its condition", self.guest.name));
         Ok(())
     }

@@ -205,6 +205,8 @@ pub(crate) fn fate(action: Action, condition: Condition) -> Fate {
         // Nobody has asked for a failback, so it kills nothing, boots nothing that is off, and ends no pause.
         (Action::Failback(_), C::Crashed | C::Exiting | C::Off) => untouched,
         (Action::Failback(Transfer::Reboot), C::Paused | C::Deaf) => untouched,
+        // It was switched off before the command. Only a host's shutdown may have caused that, and so boots it.
+        (Action::Move(_) | Action::Drain(_), C::Exiting) => Fate::off(Clean, B),
         (
             Action::Move(how)
             | Action::Drain(how)
@@ -214,7 +216,7 @@ pub(crate) fn fate(action: Action, condition: Condition) -> Fate {
         ) => {
             match (how, condition) {
                 (_, C::Off) => Fate::off(Clean, B),
-                // An exit during a move counts as part of that move.
+                // An exit after the move has come to this guest counts as part of that move.
                 (Transfer::Reboot, _) | (_, C::Crashed | C::Exiting) => Fate::booted(stopped, B),
                 (_, C::Paused) => Fate::kept(Paused, B),
                 (_, C::ShuttingDown) => Fate::off(Clean, B),

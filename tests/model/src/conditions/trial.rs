@@ -217,12 +217,17 @@ fn run_command(cluster: &Cluster, action: Action, line: &str, round: &mut [Cell]
     let limit = round.iter().fold(TIMEOUT, |sum, _| sum + TIME_PER_GUEST);
     while command.exit_code().is_none() && begun.elapsed() < limit {
         for (subject, _) in round.iter_mut() {
-            let (name, resource) = (subject.guest.name.clone(), subject.resource.clone());
+            let resource = subject.resource.clone();
+            let turn = match action {
+                // These name all guests in their plan, long before they come to the last one.
+                Action::Drain(_) | Action::HostReboot(_) => format!("moving {resource}"),
+                _ => subject.guest.name.clone(),
+            };
             subject.attend(cluster, || match action {
                 Action::Failback(_) => false,
                 _ => {
                     !action.is_host_wide()
-                        || command.output().is_ok_and(|text| text.contains(&name))
+                        || command.output().is_ok_and(|text| text.contains(&turn))
                         || is_leaving(cluster, &resource)
                 }
             })?;
