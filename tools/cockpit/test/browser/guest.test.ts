@@ -213,7 +213,7 @@ step("a guest that is off gets a name of its own, has a screen, and stays off", 
 });
 
 step("a drain offers to reboot a guest that cannot migrate live", async () => {
-  await twinadm("kvm-a", "set", `vm-web.guest.migrate-to=${libvirtUri("nowhere")}`);
+  await twinadm("kvm-a", "set", `vm-web.guest.migrate-to=${libvirtUri("{node}-nowhere")}`);
   await ui.follow("lab");
   await ui.ask("Drain kvm-b");
   await shows(ui.region("Plan"), /web is refused/);
