@@ -205,7 +205,7 @@ pub(crate) fn fate(action: Action, condition: Condition) -> Fate {
         // Nobody has asked for a failback, so it kills nothing, boots nothing that is off, and ends no pause.
         (Action::Failback(_), C::Crashed | C::Exiting | C::Off) => untouched,
         (Action::Failback(Transfer::Reboot), C::Paused | C::Deaf) => untouched,
-        // It was switched off before the command. Only a host's shutdown may have caused that, and so boots it.
+        // It was switched off before the command, so it stays off. At a host's reboot it counts as ended by the host.
         (Action::Move(_) | Action::Drain(_), C::Exiting) => Fate::off(Clean, B),
         (
             Action::Move(how)
