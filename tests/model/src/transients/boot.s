@@ -11,11 +11,12 @@
 
         .set BLOCKS, 4096
         .set STACK, 0x7c00
-        .set QUEUE, 0x1000
+        # With 1024 entries, the most that a device may choose, its used ring begins 0x5000 further on.
+        .set QUEUE, 0xa000
         # A virtio request: its header, the block, and its status.
-        .set HEADER, 0x6000
-        .set BLOCK, 0x9000
-        .set STATUS, 0x6100
+        .set HEADER, 0x9000
+        .set BLOCK, 0x8000
+        .set STATUS, 0x9100
         .set PENDING, 0xff
 
         xor bx, bx
@@ -63,14 +64,14 @@ next:   add ch, 8
         mov bp, ax
 
         xor eax, eax
-        mov di, QUEUE
-        mov cx, STATUS - QUEUE
+        mov di, HEADER
+        mov cx, QUEUE + 0x6000 - HEADER
         rep stosb
         # The legacy interface: a reset, the page of the queue, and "driver ready".
         lea dx, [bp + 18]
         out dx, al
         lea dx, [bp + 8]
-        inc ax
+        mov al, QUEUE >> 12
         out dx, eax
         lea dx, [bp + 18]
         mov al, 7

@@ -18,6 +18,9 @@
         .set MANNER, RECORD + 16
         .set SHUTTING_DOWN, RECORD + 17
         .set QUEUE, 0x1000
+        # Up to the first page of the used ring of the largest queue, which has 1024 entries. A vhost-user back end
+        # continues from the index that it finds there, and QEMU loads no migration in which the two indices disagree.
+        .set QUEUE_LEN, 0x6000
         .set READ, 0
         .set WRITE, 1
         # The keys, from 0.
@@ -186,7 +189,7 @@ request:
         push ax
         xor ax, ax
         mov di, QUEUE
-        mov cx, 0x5000
+        mov cx, QUEUE_LEN
         rep stosb
         mov di, HEADER
         mov cl, 16
