@@ -352,6 +352,20 @@ fn a_move_after_an_evacuation_kills_nothing() {
 }
 
 #[test]
+fn a_move_that_the_daemons_end_interrupts_does_not_blame_the_guest() {
+    let (a, _b) = pair();
+    a.set_guest(Guest::IgnoresShutdown);
+    let moving = a.spawn("move web kvm-b");
+    a.wait_for("kvm-a: shut down guest");
+
+    a.daemon().board.update(|board| board.stopping = true);
+
+    let report = moving.finish().assert_refused(Code::GuestStays);
+    assert_eq!(report.why, "twinblkd was stopped or restarted meanwhile");
+    assert!(a.serves("web") && a.runs_guest());
+}
+
+#[test]
 fn the_shutdown_of_its_host_kills_such_a_guest_unless_that_is_configured_otherwise() {
     for (keys, is_killed) in [("", true), ("on-demote = \"shutdown:5m\"", false)] {
         let (a, b) = pair_with_guest_keys(keys);
