@@ -181,6 +181,25 @@ fn a_guest_is_moved_drained_and_brought_back_without_a_boot() {
     wait_only_on(&hosts, A, 2);
 }
 
+/// Story: the SSH key in `migrate-to` was replaced. The plan of a drain said that the guest migrates live, and the drain
+/// then failed on a host that it had half emptied.
+#[test]
+fn a_plan_promises_no_migration_by_a_uri_that_reaches_nothing() {
+    let Some(hosts) = Setup::default().live(DIRECT) else {
+        return;
+    };
+    let drain = |options: &[&str]| hosts.adm(A, &[&["node", "drain", NAMES[A]], options].concat());
+    assert_contains!(drain(&["-n"]).exits(0), "web migrates live");
+
+    fs::remove_file(host_file(&hosts, B, "libvirt")).unwrap();
+    let why = "migrate-to does not reach the libvirt of kvm-b";
+    for refused in [drain(&["-n"]), drain(&[])] {
+        assert_contains!(refused.exits(4), why, "kvm-b.libvirt", "--restart");
+    }
+    wait_only_on(&hosts, A, 1);
+    assert_contains!(drain(&["-n", "--restart"]).exits(0), "web reboots", why);
+}
+
 /// Story: the target loses power in the last moment of a migration, and the guest goes on where it was. When the target
 /// is back, the migration is repeated, and now the source dies. What the target has of the guest is worth nothing: the
 /// guest boots there, and finds everything that it had written.

@@ -75,12 +75,16 @@ pub(crate) fn reaches_peer(
     if how.is_tunnelled() {
         return migration::source::is_usable(peers, resource);
     }
+    libvirt_of_peer(daemon, how).is_some_and(|libvirt| libvirt.ping().is_ok())
+}
+
+/// The peer's libvirt, as a `migrate-to` with a URI reaches it. `None` if there is no peer.
+pub(super) fn libvirt_of_peer(daemon: &Daemon, how: &MigrationConfig) -> Option<Libvirt> {
     let to = &how.to;
     let migration = MigrationConfig {
         // `no_tty=1` keeps ssh from prompting, since the daemon has no terminal.
         to: format!("{to}{}no_tty=1", if to.contains('?') { '&' } else { '?' }),
         options: Vec::new(),
     };
-    migrate_arguments(daemon, &migration)
-        .is_some_and(|words| Libvirt::new(&words[0]).ping().is_ok())
+    migrate_arguments(daemon, &migration).map(|words| Libvirt::new(&words[0]))
 }

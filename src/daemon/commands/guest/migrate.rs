@@ -23,6 +23,7 @@ use replicator::io::clock;
 use replicator::types::ViewNumber;
 use twinblk_api::{Code, ErrorReport, Reply};
 
+use super::check::libvirt_of_peer;
 use super::release::{Target, Unreleased};
 use super::stop::{GuestStopped, has_guest, request_guest_stop};
 use super::vhost_disks::VhostDisks;
@@ -287,6 +288,21 @@ pub(crate) fn await_old_process(local: Local<'_>, peers: &PeerClient, progress: 
             format!("waiting until {peer} has freed the memory that {domain} had there")
         });
     }
+}
+
+/// For a plan: refuses a migration whose URI does not reach the peer's libvirt, as after a change of its SSH key. The
+/// peer's own checks cannot see that. They do cover the tunnel, which uses the same connection and libvirt as they do.
+pub(crate) fn check_uri(local: Local<'_>) -> Result<(), ErrorReport> {
+    let Some(guest) = local.guest() else {
+        return Ok(());
+    };
+    let by_uri = guest.migration.as_ref().filter(|how| !how.is_tunnelled());
+    let libvirt = by_uri.and_then(|how| libvirt_of_peer(local.daemon, how));
+    let reached = libvirt.map_or(Ok(()), |libvirt| libvirt.patient().ping());
+    reached.map_err(|error| {
+        let why = MigrationError::Unreached(local.peer_name().to_owned(), error);
+        not_migrated(local, guest, &why)
+    })
 }
 
 /// The URI of the peer's libvirt, followed by the options of `virsh migrate`. `None` if there is no peer.
