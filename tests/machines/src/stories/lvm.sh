@@ -21,7 +21,7 @@ warns() {
 }
 
 # What hangs is shown: who waits in the kernel, and where.
-(sleep 880; ps | grep -v '\['; echo "STORY FAILED: it hangs"; poweroff -f) &
+(sleep 1480; ps | grep -v '\['; echo "STORY FAILED: it hangs"; poweroff -f) &
 
 mkdir -p /etc/lvm /mnt /old
 # LVM reads every device that it may: of a volume whose writes are suspended it would wait for ever.
@@ -271,29 +271,48 @@ done
 same /dev/vg-a/vm-web /dev/vg-b/web-new
 same /dev/vg-a/old /dev/vg-b/vm-mail
 
+# Has kvm-b's replica of vm-mail change after a snapshot of it.
+outdated_snapshot() {
+  for node in a b; do try $node up vm-mail; done
+  try a primary vm-mail
+  try a wait-sync vm-mail
+  try lvcreate -q -s -n mail.backup -L 64M vg-b/vm-mail
+  open vm-mail
+  try mount /dev/nbd0 /mnt
+  head -c 8000000 /dev/urandom > /mnt/newer
+  try umount /mnt
+  close
+}
+# LVM puts the merge into an open volume off until that is activated the next time.
+begin_merge() {
+  await "the volume is closed" lvchange -an vg-b/vm-mail
+  try lvchange -ay --poll n vg-b/vm-mail
+}
+finish_merge() {
+  try a wait-sync vm-mail
+  try lvchange --poll y vg-b/vm-mail
+  while lvs -a --noheadings -o lv_merging vg-b | grep -q merging; do sleep 1; done
+  for node in a b; do try $node down vm-mail; done
+  same /dev/vg-a/old /dev/vg-b/vm-mail
+}
+
 chapter LVM puts a replica back to a snapshot, behind its daemon
-for node in a b; do try $node up vm-mail; done
-try a primary vm-mail
-try a wait-sync vm-mail
-try lvcreate -q -s -n mail.backup -L 64M vg-b/vm-mail
-open vm-mail
-try mount /dev/nbd0 /mnt
-head -c 8000000 /dev/urandom > /mnt/newer
-try umount /mnt
-close
-# The daemon has the volume open: LVM puts the merge off until it is activated the next time.
+outdated_snapshot
+kill -STOP $(cat /run/kvm-b/pid)
+try lvconvert --merge vg-b/mail.backup
+kill -9 $(cat /run/kvm-b/pid)
+begin_merge
+start kvm-b
+await "the merge is noticed" grep 'restoring the volume from a snapshot' /run/kvm-b/log
+finish_merge
+
+chapter a daemon that sees such a merge coming gives the replica up
+outdated_snapshot
 try lvconvert --merge vg-b/mail.backup
 warns 'postponed merge of the snapshot vg-b/mail.backup'
-kill -9 $(cat /run/kvm-b/pid)
-until lvchange -an vg-b/vm-mail 2> /dev/null; do sleep 1; done
-try lvchange -ay --poll n vg-b/vm-mail
-start kvm-b
-until grep 'restoring the volume from a snapshot' /run/kvm-b/log; do sleep 1; done
-try a wait-sync vm-mail
-try lvchange --poll y vg-b/vm-mail
-while lvs -a --noheadings -o lv_merging vg-b | grep -q merging; do sleep 1; done
-for node in a b; do try $node down vm-mail; done
-same /dev/vg-a/old /dev/vg-b/vm-mail
+begin_merge
+try b attach vm-mail
+finish_merge
 
 chapter a resync, with a way back until it is over
 sed -i '/^\[resource.vm-web\]/a resync-snapshot = "lvm"' /etc/twinblk/resources.d/vm-web.toml

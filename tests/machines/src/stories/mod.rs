@@ -28,8 +28,8 @@ pub(crate) const LVM: Machine = Machine {
     // Nothing is measured, so one processor is enough. `-no-reboot` ends the run if the kernel fails.
     hardware: "-smp 1 -no-reboot",
     command_line: "panic=-1",
-    // It takes a third of this.
-    limit: Duration::from_secs(900),
+    // It takes less than half of this.
+    limit: Duration::from_secs(1500),
     packages: &[],
     programs: &[],
     paths: &[],
@@ -71,7 +71,6 @@ const ROUTES: Machine = Machine {
 const BACKUP: Machine = Machine {
     name: "lvm-backup",
     story: include_str!("lvm_backup.sh"),
-    limit: Duration::from_secs(1500),
     packages: &["qemu-utils"],
     programs: &["qemu-img", "thin_delta"],
     ..LVM
@@ -136,7 +135,6 @@ const DRBD: Machine = Machine {
         include_str!("drbd.sh"),
     ),
     modules: &[EXT4_ON_LVM, "nbd lru_cache drbd"],
-    limit: Duration::from_secs(1200),
     ..LVM
 };
 

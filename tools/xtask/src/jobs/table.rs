@@ -127,7 +127,7 @@ pub(super) const JOBS: &[Job] = &[
     job("scenarios",           "soak clusters", "tests next packages", 10, Alone,  Command("scenarios")),
 
     // The packages' programs on emulated machines and processors.
-    job("lvm",              "soak machines", "packages",           5, Alone, Command("lvm --release")),
+    job("lvm",              "soak machines", "packages",          10, Alone, Command("lvm --release")),
     job("lvm-snapshots",    "soak machines", "packages",           5, Alone, Command("lvm snapshots --release")),
     job("lvm-pools",        "soak machines", "packages",           3, Alone, Command("lvm pools --release")),
     job("lvm-holes",        "soak machines", "packages",           3, Alone, Command("lvm holes --release")),
