@@ -20,6 +20,10 @@ pub(super) struct Atlas {
 }
 
 impl Atlas {
+    pub(super) fn has_struck(&self, node: NodeId) -> bool {
+        self.struck[node.index()]
+    }
+
     /// A fault begins.
     pub(super) fn note(&mut self, what: &FaultWhat) {
         let ruined = match what {

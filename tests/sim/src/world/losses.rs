@@ -34,6 +34,12 @@ impl LostCache {
             is_forgotten: false,
         }
     }
+
+    /// What is left of it after a boot. The new boot tells of a loss only if the replica was open, and one whose loss was
+    /// forgotten may have been closed in order since.
+    pub(super) fn after_boot(self) -> Option<Self> {
+        self.is_forgotten.then_some(self)
+    }
 }
 
 impl World {
@@ -80,6 +86,13 @@ impl World {
                 ..lost
             });
         }
+    }
+
+    /// Whether the node can vouch for the writes that it has not flushed. After an error of its disk it cannot, even if
+    /// the cache has survived (D2). Its record of that is believed only if a fault has struck that disk.
+    pub(super) fn vouches_for_cache(&self, node: NodeId) -> bool {
+        let has_failed = self.atlas.has_struck(node) && self.is_loss_recorded(node);
+        !self.nodes[node.index()].tainted && !has_failed
     }
 
     fn is_loss_recorded(&self, node: NodeId) -> bool {

@@ -116,7 +116,7 @@ pub(super) struct Node {
     pub(super) tainted: bool,
     /// After a power cut a later write may be there without an earlier one.
     pub(super) disordered: bool,
-    /// A disk lost its cache in this boot, and no node has served since.
+    /// A disk lost its cache in a flush that failed, and no node has served since.
     pub(super) lost_cache: Option<LostCache>,
     /// It was a resync's target when last looked at.
     pub(super) is_target: bool,
@@ -322,7 +322,7 @@ impl Node {
     pub(super) fn boot(&mut self, now: SimTime, plan: &Plan) {
         self.boots += 1;
         self.powered = true;
-        self.lost_cache = None;
+        self.lost_cache = self.lost_cache.and_then(LostCache::after_boot);
         self.boot_id = random_id(plan, self.id, 16 + self.boots);
         let base = Rng::keyed(plan.seed, Stream::Identity, 8 + u64::from(self.id.raw()))
             .below(1000 * SECS);

@@ -290,7 +290,7 @@ impl World {
         let kept = DATA_NODES
             .into_iter()
             .filter(|node| in_sync.contains(*node) && !self.is_lost(*node))
-            .any(|node| !self.nodes[node.index()].tainted && !self.is_done_without(node, &view));
+            .any(|node| self.vouches_for_cache(node) && !self.is_done_without(node, &view));
         if !kept && !self.is_all_in_drawer() {
             let checked = self.history.power_cut(self.now, |_| Vec::new());
             self.check(checked);
@@ -593,7 +593,7 @@ impl World {
         };
         let untainted: Vec<_> = good
             .iter()
-            .filter(|node| !nodes[node.index()].tainted)
+            .filter(|node| self.vouches_for_cache(**node))
             .copied()
             .collect();
         let is_ahead = untainted.iter().any(|node| self.is_ahead_of(*node));
