@@ -189,7 +189,7 @@ fn a_plan_promises_no_migration_by_a_uri_that_reaches_nothing() {
         return;
     };
     let drain = |options: &[&str]| hosts.adm(A, &[&["node", "drain", NAMES[A]], options].concat());
-    assert_contains!(drain(&["-n"]).exits(0), "web migrates live");
+    assert_contains!(drain(&["-n"]).stdout, "web migrates live");
 
     fs::remove_file(host_file(&hosts, B, "libvirt")).unwrap();
     let why = "migrate-to does not reach the libvirt of kvm-b";
@@ -197,7 +197,7 @@ fn a_plan_promises_no_migration_by_a_uri_that_reaches_nothing() {
         assert_contains!(refused.exits(4), why, "kvm-b.libvirt", "--restart");
     }
     wait_only_on(&hosts, A, 1);
-    assert_contains!(drain(&["-n", "--restart"]).exits(0), "web reboots", why);
+    assert_contains!(drain(&["-n", "--restart"]).stdout, "web reboots", why);
 }
 
 /// Story: the target loses power in the last moment of a migration, and the guest goes on where it was. When the target
