@@ -36,9 +36,10 @@ const SHARE: &str = r"mkdir -p /srv/backup/twinblk
     printf 'secret\nsecret\n' | smbpasswd -s -a root
     systemctl start smbd";
 
-/// The packages, which are at /mnt and read-only, are not needed any more.
+/// The packages, which are at /mnt and read-only, are not needed any more. A backup is refused without these modes.
 const MOUNT: &str = "umount /mnt
-    mount --mkdir -t cifs //192.168.1.13/backup /mnt/backup -o username=root,password=secret";
+    mount --mkdir -t cifs //192.168.1.13/backup /mnt/backup -o username=root,password=secret \
+        -o uid=0,file_mode=0600,dir_mode=0700";
 
 fn export(resource: &str) -> String {
     format!("'nbd+unix:///{resource}?socket=/run/twinblk/nbd/{resource}.sock'")
