@@ -43,6 +43,8 @@ pub fn users_of(libvirt: &Libvirt, disks: &[PathBuf]) -> Result<Vec<DiskUse>, Li
     if disks.is_empty() {
         return Ok(found);
     }
+    // Callers ask right after a backup or a copy, while the host is still busy, and cannot go on without the answer.
+    let libvirt = &libvirt.patient();
     for defined in definitions(libvirt, &[Xml::Next, Xml::Live])? {
         for disk in used_among(libvirt, &defined.xml, &disks)? {
             let (disk, user) = (disk.to_owned(), DiskUser::Guest(defined.domain.clone()));
@@ -83,7 +85,17 @@ pub fn unknown_users(what: &str, error: &LibvirtError) -> ErrorReport {
     let why = format!("it is not known whether a guest needs the data: {error}");
     Code::LibvirtFailed
         .error(what, why)
-        .next("start libvirt, then run the command again")
+        .next(retry_advice(error))
+}
+
+/// What to do before a command is repeated, if libvirt has not listed its guests.
+pub fn retry_advice(error: &LibvirtError) -> &'static str {
+    match error {
+        LibvirtError::TimedOut { .. } => {
+            "wait until `virsh list` answers, or restart libvirt; then run the command again"
+        }
+        _ => "start libvirt, then run the command again",
+    }
 }
 
 impl DiskUse {
@@ -119,7 +131,7 @@ mod tests {
 
     use super::*;
     use crate::program::is_installed;
-    use crate::wait::simulated;
+    use crate::wait::{Timeout, simulated};
 
     #[test]
     fn a_guest_needs_the_backing_file_that_only_the_header_of_its_overlay_names() {
@@ -166,5 +178,9 @@ mod tests {
         let libvirt = Libvirt::new(&format!("test+unix:///default?socket={}", socket.display()));
         let refusal = simulated(|| check_unused(&libvirt, &[disk], None, "it stays")).unwrap_err();
         assert_eq!(refusal.id, Code::LibvirtFailed);
+        // A busy libvirt gets more time than for an ordinary query, and nobody is told to start one that runs.
+        let patience = format!("within {} s", Timeout::Change.get().as_secs());
+        assert!(refusal.why.ends_with(&patience), "{refusal:?}");
+        assert!(refusal.next[0].starts_with("wait until"), "{refusal:?}");
     }
 }

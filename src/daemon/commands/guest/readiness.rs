@@ -133,7 +133,7 @@ pub(crate) fn answer_readiness(
         // Refuses if anything but the domain `own` uses one of these files or devices.
         ReadinessStep::CheckUnused { paths, own } => {
             let disks = Vec::from_iter(paths.iter().map(Into::into));
-            let (libvirt, what) = (daemon.libvirt().patient(), "a disk may be in use");
+            let (libvirt, what) = (daemon.libvirt(), "a disk may be in use");
             disk_guard::check_unused(&libvirt, &disks, own.as_deref(), what)?;
             done(false, "nobody uses them")
         }

@@ -41,6 +41,7 @@ use crate::state::shards::Shards;
 use twinblk_datapath::api::ShardCommand;
 use twinblk_datapath::snapshot::AttachFailure;
 use twinblk_host::config::{ResourceConfig, VolumeConfig, size_text, with_layout_of};
+use twinblk_host::disk_guard::retry_advice;
 use twinblk_host::disk_owner::{Facts, Ownership, is_blank, neighbours, owner_among};
 use twinblk_host::libvirt::LibvirtError;
 use twinblk_host::libvirt::defined::defined_with;
@@ -485,7 +486,7 @@ fn needs_force(
                 what,
                 format!("libvirt does not say whether a guest needs it: {error}"),
             )
-            .next("start libvirt, then run the command again")),
+            .next(retry_advice(&error))),
     }
 }
 

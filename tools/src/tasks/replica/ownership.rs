@@ -171,7 +171,7 @@ fn known_guest(
             let what = format!("it is not known whether a guest needs {}", disk.display());
             Code::LibvirtFailed
                 .error(what, error.to_string())
-                .next("start libvirt, then run the command again")
+                .next(disk_guard::retry_advice(&error))
         }),
     }
 }
