@@ -16,6 +16,7 @@
 //! Invariant: the guest is released only if libvirt has confirmed that all of it has arrived, its process here can run
 //! no more, and no guest has had the volume here since.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -290,19 +291,31 @@ pub(crate) fn await_old_process(local: Local<'_>, peers: &PeerClient, progress: 
     }
 }
 
-/// For a plan: refuses a migration whose URI does not reach the peer's libvirt, as after a change of its SSH key. The
-/// peer's own checks cannot see that. They do cover the tunnel, which uses the same connection and libvirt as they do.
-pub(crate) fn check_uri(local: Local<'_>) -> Result<(), ErrorReport> {
-    let Some(guest) = local.guest() else {
-        return Ok(());
-    };
-    let by_uri = guest.migration.as_ref().filter(|how| !how.is_tunnelled());
-    let libvirt = by_uri.and_then(|how| libvirt_of_peer(local.daemon, how));
-    let reached = libvirt.map_or(Ok(()), |libvirt| libvirt.patient().ping());
-    reached.map_err(|error| {
-        let why = MigrationError::Unreached(local.peer_name().to_owned(), error);
-        not_migrated(local, guest, &why)
-    })
+/// What a plan has found out about each URI in a `migrate-to`: why it does not reach the peer's libvirt, if so.
+///
+/// The peer's checks cannot see such a fault, a changed SSH key for example, because the connection starts here. Each
+/// URI is tried once, since one that hangs would otherwise cost a timeout for every guest.
+#[derive(Default)]
+pub(crate) struct UriChecks(BTreeMap<String, Option<String>>);
+
+impl UriChecks {
+    /// Refuses a migration whose URI does not work. The tunnel uses the same connection as the peer's checks, so
+    /// they cover it.
+    pub(crate) fn check(&mut self, local: Local<'_>) -> Result<(), ErrorReport> {
+        let Some(guest) = local.guest() else {
+            return Ok(());
+        };
+        let by_uri = guest.migration.as_ref().filter(|how| !how.is_tunnelled());
+        let Some(libvirt) = by_uri.and_then(|how| libvirt_of_peer(local.daemon, how)) else {
+            return Ok(());
+        };
+        let ping = || libvirt.patient().ping().err().map(|it| it.to_string());
+        let fault = self.0.entry(libvirt.uri().to_owned()).or_insert_with(ping);
+        fault.clone().map_or(Ok(()), |fault| {
+            let why = MigrationError::Unreached(local.peer_name().to_owned(), fault);
+            Err(not_migrated(local, guest, &why))
+        })
+    }
 }
 
 /// The URI of the peer's libvirt, followed by the options of `virsh migrate`. `None` if there is no peer.

@@ -6,7 +6,6 @@ use twinblk_api::ErrorReport;
 use crate::migration::source::TunnelError;
 use crate::report::errors::guest_fault;
 use crate::workloads::hypervisor::Stuck;
-use twinblk_host::libvirt::LibvirtError;
 use twinblk_host::rpc::RpcError;
 use twinblk_policy::guests::Fault;
 use twinblk_policy::guests::condition::Condition;
@@ -50,7 +49,7 @@ pub(super) enum MigrationError {
     #[error("{0} has lost the volume meanwhile")]
     VolumeLost(String),
     #[error("migrate-to does not reach the libvirt of {0}: {1}")]
-    Unreached(String, LibvirtError),
+    Unreached(String, String),
     #[error("{}", guest_fault(.0))]
     Libvirt(Fault),
     #[error(transparent)]

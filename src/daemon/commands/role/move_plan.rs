@@ -21,7 +21,7 @@ use twinblk_policy::reception::Reason;
 use super::move_resource::{Mover, clients_left_behind};
 use crate::commands::Outcome;
 use crate::commands::guest::libvirt_hook::libvirt_domain;
-use crate::commands::guest::migrate::migrate_or_stop;
+use crate::commands::guest::migrate::{UriChecks, migrate_or_stop};
 use crate::commands::guest::probe::probe;
 use crate::commands::local::Local;
 use crate::report::progress::{Progress, WORTH_TELLING};
@@ -61,6 +61,7 @@ pub(crate) struct Planner<'a> {
     timeout: Option<Duration>,
     pub(crate) plan: CommandPlan,
     refused: Vec<Failure>,
+    uris: UriChecks,
 }
 
 impl<'a> Planner<'a> {
@@ -77,6 +78,7 @@ impl<'a> Planner<'a> {
             timeout,
             plan: CommandPlan::default(),
             refused: Vec::new(),
+            uris: UriChecks::default(),
         }
     }
 
@@ -99,7 +101,11 @@ impl<'a> Planner<'a> {
             if reason == Reason::Drain {
                 check_unpinned(&mover.daemon.board, &resource.name)?;
             }
-            mover.check_move(local, reason, stop, timeout, progress)
+            let moves = mover.check_move(local, reason, stop, timeout, progress)?;
+            if moves && stop == Stop::Migrates {
+                self.uris.check(local)?;
+            }
+            Ok::<_, ErrorReport>(moves)
         };
         let stop = restart.first_choice(local);
         let may_restart = restart == Restart::IfNeeded && stop == Stop::Migrates;

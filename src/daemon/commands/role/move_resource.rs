@@ -38,7 +38,7 @@ use crate::commands::checks::{
 use crate::commands::guest::arrival::{await_guest, await_guests_on_peer};
 use crate::commands::guest::halted::check_not_halted;
 use crate::commands::guest::kills::{KillWatch, name_kill};
-use crate::commands::guest::migrate::{await_old_process, check_uri, migrate, migrate_or_stop};
+use crate::commands::guest::migrate::{await_old_process, migrate, migrate_or_stop};
 use crate::commands::guest::probe::notice_start;
 use crate::commands::guest::readiness::check_nothing_stays_behind;
 use crate::commands::guest::state::Transfer;
@@ -287,9 +287,6 @@ impl Mover {
             progress,
         )?;
         destination.assess(load, progress)?;
-        if load == Load::Live {
-            check_uri(local)?;
-        }
         foresee(local, &self.quorum, Command::Move, timeout)
     }
 
