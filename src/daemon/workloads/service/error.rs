@@ -33,6 +33,8 @@ pub(in crate::workloads) enum ServiceError {
     KeeperNotReady(NotReady),
     #[error("its record names another keeper")]
     NoKeeper,
+    #[error("its record in the run directory was deleted")]
+    RecordDeleted,
     #[error("its keeper does not end")]
     KeeperStays,
 

@@ -36,9 +36,15 @@ pub(super) fn halt(file: &RecordFile, keeper: &PidFd) -> Result<(), ServiceError
     };
     // Stop the keeper first, so that it sets up nothing more after the record is read.
     signal(Signal::SIGSTOP)?;
-    // Once the keeper has ended, the record may be that of its successor.
-    if let Some(record) = file.read()?.filter(|_| !keeper.has_ended()) {
-        isolate(&record)?;
+    match file.read()? {
+        // The record may be that of its successor.
+        _ if keeper.has_ended() => {}
+        Some(record) => isolate(&record)?,
+        // Only the keeper still knows what it has set up.
+        None => {
+            signal(super::keeper::STOP).and(signal(Signal::SIGCONT))?;
+            return Err(ServiceError::RecordDeleted);
+        }
     }
     signal(Signal::SIGKILL)
 }
@@ -149,5 +155,25 @@ impl ServiceHalter {
         let thread = spawn_named("fence", STACK_LEN, run);
         let failed = |error: &std::io::Error| tracing::error!(%error, resource, "no thread to fence its service");
         self.thread = thread.inspect_err(failed).ok();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::process::ExitStatusExt;
+    use std::path::Path;
+    use std::process::Command;
+
+    use super::*;
+
+    #[test]
+    fn a_keeper_without_a_record_is_asked_to_stop_and_is_not_killed() {
+        let mut keeper = Command::new("sleep").arg("60").spawn().unwrap();
+        let held = PidFd::open(keeper.id().cast_signed()).unwrap();
+        let file = RecordFile::new(Path::new("/nonexistent"), "files");
+        let halted = halt(&file, &held);
+        let signal = keeper.wait().unwrap().signal();
+        assert_eq!(signal, Some(super::super::keeper::STOP as i32));
+        assert!(matches!(halted, Err(ServiceError::RecordDeleted)));
     }
 }

@@ -188,11 +188,12 @@ impl Keeper {
         Ok(states.iter().any(units::UnitState::has_job))
     }
 
-    /// Checks units and mounts, and maintains the addresses, until [`STOP`] or a failure.
+    /// Checks record, units and mounts, and maintains the addresses, until [`STOP`] or a failure.
     fn watch(&mut self) -> Result<(), ServiceError> {
         let config = self.record.config.clone();
         let mut checks = 0;
         while self.wait_unless_stopped(CHECK_INTERVAL) {
+            self.check_record()?;
             self.check_units()?;
             mounts::check_mounted(&config.mounts, &self.record.devices)?;
             // A network manager removes the addresses that it does not know when it configures an interface.
@@ -202,7 +203,14 @@ impl Keeper {
             }
             checks += 1;
         }
-        Ok(())
+        self.check_record()
+    }
+
+    /// Without its record, the service cannot be fenced, and the daemon takes it for stopped. That is a failure, which
+    /// writes the record again.
+    fn check_record(&self) -> Result<(), ServiceError> {
+        let exists = self.file.exists();
+        exists.then_some(()).ok_or(ServiceError::RecordDeleted)
     }
 
     /// Undoes the start. A step that fails does not keep the others from being taken.

@@ -130,4 +130,13 @@ fn an_address_is_reachable_or_reported_and_leaves_the_hosts_traffic_alone() {
     cluster.adm(A, &["move", RES, NAMES[B]]).ok();
     reach_all(&cluster, B);
     assert_eq!(sh(&cluster, A, traces), untouched);
+
+    // Without its record nobody could fence the service, so it starts afresh.
+    let keeper = cluster.status(B).unwrap()["guest"]["pid"].take();
+    let record = format!("guardian/{RES}.service.json");
+    fs::remove_file(cluster.run_dir(B).join(record)).unwrap();
+    cluster.wait_status_within(LIMIT, B, "it runs again", |it| {
+        it["guest"]["state"] == "running" && it["guest"]["pid"] != keeper
+    });
+    reach_all(&cluster, B);
 }
