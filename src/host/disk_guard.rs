@@ -43,7 +43,7 @@ pub fn users_of(libvirt: &Libvirt, disks: &[PathBuf]) -> Result<Vec<DiskUse>, Li
     if disks.is_empty() {
         return Ok(found);
     }
-    // Callers ask right after a backup or a copy, while the host is still busy, and cannot go on without the answer.
+    // No caller can go on without the answer, and some ask while a backup or a copy still keeps the host busy.
     let libvirt = &libvirt.patient();
     for defined in definitions(libvirt, &[Xml::Next, Xml::Live])? {
         for disk in used_among(libvirt, &defined.xml, &disks)? {
