@@ -23,6 +23,7 @@ use crate::state::replicas::serves;
 use crate::state::workload_handle::WorkloadRequest;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::wait::{Timeout, Wait};
+use twinblk_policy::guests::condition::Condition;
 use twinblk_policy::run_intents::Receipt;
 
 /// Probes a guest of which no process is known, and waits for the result. If the hypervisor does not answer, the board
@@ -104,14 +105,22 @@ pub(crate) fn notice_start(
 }
 
 /// Clears the intent to stay off if somebody has started the guest or service outside twinblk, so that it is started
-/// again after a failover. A `start`, `stop` or `restart` that is under way (`power.commands`) sets the intent itself.
+/// again after a failover. That also withdraws a `stop` that the end of the daemon has interrupted, even if the guest is
+/// paused, asleep or crashed. A `start`, `stop` or `restart` that is under way (`power.commands`) sets the intent itself.
 pub(crate) fn end_stop_if_running(daemon: &Daemon, resource: &ResourceConfig) {
     let (id, name) = (resource.id(), &resource.name);
     let runs = |board: &BoardState| {
+        use Condition::{Crashed, IoError, Paused, Suspended};
+        let guest = &board.known(id).guest;
+        // A guest that stays as it has crashed may count as switched off.
+        let is_halted = matches!(
+            guest.condition,
+            Some(Paused | IoError | Suspended | Crashed)
+        ) && !board.power.intents.is_switched_off(name);
         board.power.stays_off(name)
             && !board.power.commands.contains_key(&id)
             && serves(board, resource)
-            && board.known(id).guest.shown.iter().any(|shown| shown.runs)
+            && (is_halted || guest.shown.iter().any(|shown| shown.runs))
     };
     if daemon.read(runs) {
         set_intent(daemon, name, false, runs);

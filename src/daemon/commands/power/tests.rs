@@ -3,6 +3,7 @@
 use twinblk_api::Code;
 use twinblk_api::TaskKind::Resize;
 
+use crate::state::power::store_stop;
 use crate::tests::{Guest, Host, Peer, Replica, pair, pair_with_guest_keys};
 
 const INTENTS: &str = "run-intents.json";
@@ -105,6 +106,24 @@ fn a_stop_outlasts_restarts_of_the_daemons_and_a_failover() {
         !a.keeps_guest_off() && !b.keeps_guest_off(),
         "the later command wins"
     );
+}
+
+#[test]
+fn a_stop_that_the_end_of_the_daemon_interrupts_is_withdrawn_while_the_guest_has_its_memory() {
+    for condition in [
+        Guest::Healthy,
+        Guest::Paused,
+        Guest::Suspended,
+        Guest::Panicked,
+    ] {
+        let (a, b) = pair();
+        a.set_guest(condition);
+        store_stop(&a.daemon(), "web").unwrap();
+        a.restart_daemon();
+        a.sync_with_peer();
+        let is_kept_off = a.keeps_guest_off() || b.keeps_guest_off();
+        assert!(!is_kept_off, "{condition:?}");
+    }
 }
 
 #[test]
