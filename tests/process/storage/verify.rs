@@ -71,6 +71,10 @@ fn silent_corruption_is_found_told_and_mended_while_guests_write() {
     assert_eq!(status["problem"], "W0140");
     assert_eq!(pair(&status)["out_of_sync_bytes"], 0, "nothing is marked");
     assert_eq!(pair(&status)["disk"], "UpToDate");
+    let backups = cluster.dir.join("backups").display().to_string();
+    let backup = |node| cluster.adm(node, &["backup", RES, "--to", &backups, "-n"]);
+    assert_contains!(backup(B).exits(1), "E1010", "--keep kvm-a");
+    backup(A).exits(14);
     // The Secondary passes the order on to the Primary.
     while_guests_write(&cluster, || {
         let mended = cluster.adm(B, &["verify", RES, "--repair", "--wait"]);
@@ -79,6 +83,7 @@ fn silent_corruption_is_found_told_and_mended_while_guests_write() {
     });
     let status = cluster.status(A).unwrap();
     assert_eq!(pair(&status)["last_verify"]["repaired_bytes"], 4 * 4096);
+    backup(B).exits(14);
     assert_eq!(status["problem"], Value::Null);
     cluster.adm(A, &["verify", RES, "--wait"]).ok();
     cluster.kill_and_compare_disks();

@@ -21,7 +21,7 @@ use super::error::{Result, damage_of, refused};
 use super::host::{self, Duty};
 use super::owner::{Claimant, how_to_adopt};
 use super::retention::{Policy, Retention, Scope, displaced};
-use super::source::{Freeze, can_snapshot};
+use super::source::{Freeze, can_snapshot, check_replica};
 use super::trigger::{NotDue, Trigger};
 use super::verifier::{self, Verifier};
 use super::writer::BackupWriter;
@@ -165,6 +165,7 @@ impl Backup<'_> {
             None => {}
         }
         if context.dry_run {
+            check_replica(context, resource)?;
             return self.run(unlocked.as_ref()).map(Some);
         }
         let dir = match Directory::open_exclusive(self.to) {

@@ -101,6 +101,28 @@ pub(crate) fn can_snapshot(resource: &ResourceStatus) -> bool {
     })
 }
 
+/// For a dry run: fails as the snapshot of a Secondary would, if a verify has found that its replica is not what the
+/// guest reads. Only the Primary knows that.
+pub(super) fn check_replica(context: &Context, resource: &ResourceStatus) -> Result<()> {
+    let (name, Some(primary)) = (&resource.name, resource.primary_peer()) else {
+        return Ok(());
+    };
+    let primary = &primary.node;
+    let status = client::send(context, Some(primary), rpc::status(Some(name)))?;
+    let theirs = orders::only_resource(&status)?;
+    let volumes = theirs.peers.iter().flat_map(|peer| &peer.volumes);
+    let mut verifies = volumes.filter_map(|volume| volume.last_verify.as_ref());
+    // A Primary without a disk reads this replica.
+    if disks(theirs).next().is_none() || verifies.all(|it| it.unrepaired_bytes() == 0) {
+        return Ok(());
+    }
+    let why = "a verify has found that the replica of this host is not what the guest reads";
+    Err(Code::ReplicasDiffer
+        .error(format!("{name} is not backed up"), why)
+        .next(format!("if the copy of {primary} is the good one: twinadm verify {name} --repair --keep {primary} --wait"))
+        .next(format!("a backup can be taken on {primary} meanwhile")))
+}
+
 fn disks(resource: &ResourceStatus) -> impl Iterator<Item = &Path> {
     let attached = resource
         .volumes
