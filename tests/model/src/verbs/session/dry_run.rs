@@ -14,7 +14,13 @@ use crate::verbs::model::{Action, Verb};
 const PENDING: i32 = 14;
 
 /// Words of the errors that show only while a command does its work.
-const UNFORESEEABLE: [&str; 3] = ["has not shut down", "No space left", "did not start on"];
+const UNFORESEEABLE: [&str; 4] = [
+    "has not shut down",
+    "No space left",
+    "did not start on",
+    // A dry run reads none of a backup's data.
+    "do not match their digest",
+];
 
 impl Session<'_> {
     /// Like [`Self::perform`].
