@@ -1,4 +1,4 @@
-//! The space of a filesystem with replicas, as both hosts show it. `cargo xtask lvm pools` has thin pools.
+//! The space of a filesystem with replicas or votes. `cargo xtask lvm pools` has thin pools.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -6,7 +6,7 @@ use std::os::unix::fs::symlink;
 use test_common::TestDir;
 use test_common::files::sparse_file;
 
-use crate::support::cluster::{A, B, Setup};
+use crate::support::cluster::{A, B, NAMES, Setup};
 use crate::support::programs::{am_root, have, program};
 
 /// A filesystem of 10 MiB, unmounted when dropped.
@@ -41,4 +41,35 @@ fn a_nearly_full_filesystem_is_a_problem_on_both_hosts_until_it_is_enlarged() {
     // Its volume cannot fill it any more.
     program("mount", &["-o", "remount,size=20m", at]).ok();
     cluster.wait_no_problem(B, "W0865");
+}
+
+#[test]
+fn no_resource_is_created_while_a_state_directory_is_full() {
+    require!(am_root() && have(&["mount", "umount"]));
+    let small = Small(TestDir::new("small-state"));
+    let at = small.0.to_str().unwrap();
+    program("mount", &["-t", "tmpfs", "-o", "size=10m", "small", at]).ok();
+    let mut cluster = Setup::default().prepare();
+    let state = cluster.state_dir(B);
+    fs::create_dir_all(&state).unwrap();
+    program("mv", &[state.to_str().unwrap(), &format!("{at}/state")]).ok();
+    symlink(small.0.join("state"), &state).unwrap();
+    cluster.bring_up().unwrap();
+    let pools = [A, B].map(|node| {
+        let pool = cluster.dir.join(format!("images-{node}"));
+        fs::create_dir(&pool).unwrap();
+        format!("--pool={}:{}", NAMES[node], pool.display())
+    });
+    let create = ["create", "new", "--size=8MiB", &pools[A], &pools[B], "-n"];
+
+    let ballast = small.0.join("ballast");
+    fs::write(&ballast, vec![1; 10 << 20]).unwrap_err();
+    for words in [&create[..], &create[..5]] {
+        let refused = cluster.adm(A, words).exits(1);
+        assert_contains!(refused, "kvm-b", "No space left", "free space");
+    }
+    assert!(!cluster.dir.join("etc/resources.d/new.toml").exists());
+
+    fs::remove_file(ballast).unwrap();
+    cluster.adm(A, &create[..5]).ok();
 }

@@ -17,6 +17,7 @@
 
 use std::io;
 
+use nix::errno::Errno;
 use replicator::types::ResourceId;
 use twinblk_api::{
     Code, DiskOrder, DiskOrigin, ErrorReport, Job, NodePath, PartOrder, PartStep, RememberedView,
@@ -25,9 +26,11 @@ use twinblk_api::{
 
 use crate::commands::checks::{ask_controller, describe_asker};
 use crate::quorum::handle::QuorumHandle;
+use crate::report::errors::directory_refusal;
 use crate::report::status::in_sync_names;
 use crate::state::daemon::Daemon;
 use crate::tasks::worker;
+use twinblk_host::files;
 use twinblk_net::request::{Answers, Asker};
 
 /// Directories in /dev that belong to other devices, so no volume group is called like them.
@@ -35,6 +38,9 @@ const RESERVED_DEV_DIRS: [&str; 18] = [
     "block", "bsg", "bus", "char", "cpu", "disk", "dri", "drbd", "input", "loop", "mapper", "md",
     "net", "pts", "shm", "snd", "vfio", "zvol",
 ];
+
+/// With fewer free bytes, the state directory counts as full. Other records come and go in it.
+const STATE_ROOM_MIN: u64 = 256 << 10;
 
 /// Has `twinadm` carry out the order, and passes its answers on.
 ///
@@ -89,6 +95,12 @@ pub(crate) fn make_node_part(
     // Pass on the view (the voters' record of the Primary and the in-sync replicas) that is still stored under this
     // name, so that `twinadm` can detect an earlier resource.
     let view = why.and_then(|why| why.view);
+    // The votes on a new resource need room in the voter store. Without it, `up` and `primary` would wait in vain.
+    let is_full = files::free_bytes(daemon.state_dir()).is_ok_and(|free| free < STATE_ROOM_MIN);
+    if view.is_none() && is_full {
+        let report = directory_refusal(daemon.state_dir(), &Errno::ENOSPC.into());
+        return answers.send(&Reply::Error(report));
+    }
     let order = PartOrder {
         remembered: view.map(|view| RememberedView {
             number: view.number.0,
