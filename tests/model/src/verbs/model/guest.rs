@@ -205,6 +205,14 @@ impl Guest {
         })
     }
 
+    /// Like [`Self::restored`], if that came before its last boot; `None` if it has not booted since it was last seen.
+    pub(super) fn restored_before_boot(&self) -> Option<Self> {
+        self.has_booted.then(|| Self {
+            may_be_restored: true,
+            ..self.clone()
+        })
+    }
+
     /// Checks that this explains the step from `before` to `seen`, and returns the guest from which the next one begins.
     pub(super) fn confirmed(&self, before: &SeenGuest, seen: &SeenGuest) -> Result<Self> {
         let looks = match self.activity {

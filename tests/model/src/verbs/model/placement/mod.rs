@@ -153,6 +153,13 @@ impl Placement {
         }
     }
 
+    /// The result of a rollback or restore that came while the guest waited for its boot, as after a failover.
+    fn before_boot(&self, action: &Action) -> Option<Self> {
+        let overwrites = matches!(action.verb, Verb::Rollback { .. } | Verb::Restore { .. });
+        let guest = self.guest_of(&action.resource)?.restored_before_boot()?;
+        overwrites.then(|| self.with(Some(guest)))
+    }
+
     /// The results of an action that has failed midway. None of them loses a guest, or kills one that can shut down.
     fn amid(&self, action: &Action) -> Vec<Self> {
         let subject = self.guest_of(&action.resource);
@@ -287,6 +294,13 @@ pub(crate) fn placements_after(
     };
     let step = |before: BTreeSet<Placement>, outcome: &Outcome| {
         let mut all = BTreeSet::from_iter(before.iter().flat_map(|it| it.after(&outcome.action)));
+        if outcomes.len() > 1 || !upsets.is_empty() {
+            all.extend(
+                before
+                    .iter()
+                    .filter_map(|it| it.before_boot(&outcome.action)),
+            );
+        }
         if !outcome.succeeded {
             all.extend(before.iter().flat_map(|it| it.amid(&outcome.action)));
             all.extend(before);

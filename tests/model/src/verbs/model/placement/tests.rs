@@ -210,6 +210,20 @@ fn some_successes_are_impossible() {
 }
 
 #[test]
+fn a_rollback_succeeds_while_the_guest_waits_for_its_boot_but_not_later() {
+    let rollback = Verb::Rollback {
+        name: "s".to_owned(),
+        content: Content::new(),
+    };
+    let running = Story::of(Running, false);
+    let verbs = [(MOVE, false), (rollback.clone(), true)];
+    let story = running.after(&verbs, &[(B, Upset::Failure)]);
+    assert!(story.explains(A, seen(Running, A, 1, 0)));
+    assert!(running.then(MOVE).then(rollback).0.is_empty());
+    assert!(Story::of(Running, true).after(&verbs, &[]).0.is_empty());
+}
+
+#[test]
 fn virsh_starts_a_guest_only_on_its_primary_and_a_destroyed_one_stays_off() {
     let destroyed = Story::of(Running, false).then(Verb::Virsh(Power::Destroy));
     assert!(destroyed.explains(A, seen(Off, A, 1, 0)));
