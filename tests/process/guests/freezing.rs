@@ -9,6 +9,7 @@ use std::time::Duration;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use test_common::files::edit;
+use testkit::wait::holds_within;
 
 use super::plain::{monitor, run_plain};
 use super::stopped::{Stopped, guardian, guardians, is_frozen};
@@ -94,9 +95,7 @@ impl Case {
         wait_history(&hosts, "web continues on kvm-a");
 
         if matches!(self.killer, Killer::Limit) {
-            let file = hosts.config_dir(A).join(format!("resources.d/{RES}.toml"));
-            edit(&file, |text| text + "freeze-limit = \"3s\"\n");
-            hosts.adm(A, &["adjust"]).ok();
+            shorten_limit(&hosts);
         }
         let _voters = self.lose_lease(&hosts, guest);
         let (daemon, why) = match self.killer {
@@ -150,14 +149,20 @@ fn regain_lease(hosts: &Cluster, [arbitrator, _peer]: [Stopped; 2], boots: u32) 
     hosts.wait_boots(A, boots);
 }
 
+fn shorten_limit(hosts: &Cluster) {
+    let file = hosts.config_dir(A).join(format!("resources.d/{RES}.toml"));
+    edit(&file, |text| text + "freeze-limit = \"3s\"\n");
+    hosts.adm(A, &["adjust"]).ok();
+    wait_until("the limit is in force", LIMIT, || {
+        hosts.ask_status(A).unwrap()["workloads"][0]["freeze_limit_seconds"] == 3
+    });
+}
+
 #[track_caller]
 fn wait_history(hosts: &Cluster, words: &str) {
-    wait_until(words, LIMIT, || {
-        hosts
-            .adm(A, &["history", RES, "-o", "json"])
-            .stdout
-            .contains(words)
-    });
+    let history = || hosts.adm(A, &["history", RES, "-o", "json"]).stdout;
+    let is_recorded = holds_within(LIMIT, || history().contains(words));
+    assert!(is_recorded, "`{words}` is not in {}", history());
 }
 
 fn cgroups(hosts: &Cluster) -> &Cgroups {
@@ -194,6 +199,21 @@ fn wait_gone(hosts: &Cluster) {
 #[test]
 fn a_guest_is_frozen_thawed_and_killed_by_cgroup_v2() {
     V2.is_frozen_thawed_and_killed();
+}
+
+/// The daemon hangs from before the freeze until after the kill, so only the guardian knows why the guest has ended.
+#[test]
+fn the_reason_for_a_kill_is_recorded_although_the_daemon_missed_the_freeze() {
+    let Some(hosts) = V2.running("default") else {
+        return;
+    };
+    shorten_limit(&hosts);
+    hosts.wait_both_up_to_date(A);
+    let _voters = [ARBITRATOR, B].map(|node| stop(&hosts, node));
+    let daemon = stop(&hosts, A);
+    wait_gone(&hosts);
+    drop(daemon);
+    wait_history(&hosts, "killed by twinblk on kvm-a: it was frozen");
 }
 
 /// A process that this freezer holds does not end at SIGKILL, so whoever kills it has to thaw it, too.

@@ -304,7 +304,7 @@ impl Watched {
             self.guest.note_exiting();
         }
         let mut actions = Vec::new();
-        self.confirm_freeze(now);
+        self.follow_guardian(now);
         self.guest.handle_arrival(now, arrival, &mut actions);
         self.guest.handle_role(now, role, &mut actions);
         let is_new_request = core::mem::replace(&mut self.stop_request_id, stop_request_id)
@@ -333,14 +333,18 @@ impl Watched {
     /// Tells the state machine that the guest has connected to its volume again, and performs the resulting actions.
     pub(super) fn handle_reconnect(&mut self) {
         let (now, mut actions) = (clock::now(), Vec::new());
-        self.confirm_freeze(now);
+        self.follow_guardian(now);
         self.guest.handle_reconnect(now, &mut actions);
         self.perform(actions);
     }
 
-    /// Tells the state machine whether the guardian keeps the guest frozen. Without that, it kills a guest whose lease
-    /// has expired.
-    fn confirm_freeze(&mut self, now: Instant) {
+    /// Tells the state machine whether the guardian has killed the guest, or keeps it frozen. This precedes every other
+    /// input, since the machine would otherwise kill a guest whose lease has expired, and record a reason of its own.
+    fn follow_guardian(&mut self, now: Instant) {
+        let unexplained = self.guest.unexplained_process();
+        if let Some(kill) = unexplained.and_then(|id| self.kill_note.read(id)) {
+            self.guest.note_guardian_kill(kill);
+        }
         let process = self.process.as_ref().map(|(id, _)| *id);
         self.freeze.confirm(now, process, &mut self.guest);
     }
@@ -385,15 +389,9 @@ impl Watched {
                 seen.process = self.process.as_ref().map(|(id, _)| *id);
             }
         }
-        // A process that has vanished for no known reason may have been killed by its guardian.
-        let unexplained = self.guest.unexplained_process();
-        let gone = unexplained.filter(|id| seen.process != Some(*id));
-        if let Some(kill) = gone.and_then(|id| self.kill_note.read(id)) {
-            self.guest.note_guardian_kill(kill);
-        }
         let mut actions = Vec::new();
         let now = clock::now();
-        self.confirm_freeze(now);
+        self.follow_guardian(now);
         let failure = self.failure.as_ref().filter(|failure| failure.at_start);
         (self.guest).set_start_failure(failure.map(|failure| Fault::Said(failure.why.clone())));
         self.guest

@@ -58,9 +58,9 @@ impl Guest {
         self.exits.watched()
     }
 
-    /// Notes that the guardian has killed [`Self::unexplained_process`].
+    /// Notes that the guardian has killed [`Self::unexplained_process`], which may not have ended yet.
     pub fn note_guardian_kill(&mut self, kill: Kill) {
-        self.exits.note_gone(self.now, Some(kill));
+        self.exits.note_kill(kill);
     }
 
     /// Returns each exit once, except those that are routine. A kill is returned as soon as it is ordered.
