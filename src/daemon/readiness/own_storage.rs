@@ -38,6 +38,9 @@ const WORDS: [(Owner, &str); 4] = [
     (Owner::Server, "server"),
 ];
 
+/// Held while a record is changed or deleted.
+static CHANGING: Guarded<()> = Guarded::new(());
+
 /// The unreplicated storage of one resource's guest.
 #[derive(Clone, Copy)]
 pub(crate) struct OwnStorage<'a> {
@@ -216,7 +219,6 @@ impl OwnStorage<'_> {
         self,
         after: impl FnOnce(&Owners, Residence) -> Owners,
     ) -> io::Result<(Owners, io::Result<()>)> {
-        static CHANGING: Guarded<()> = Guarded::new(());
         let _alone = CHANGING.lock();
         let file = file(self.daemon, &self.resource.name);
         // Without a record, the stores of a guest that has just failed over may all be the peer's.
@@ -231,7 +233,9 @@ impl OwnStorage<'_> {
             false => self.residence(),
         };
         let owners = after(&before, residence);
-        let stored = match is_doubtful || owners != before {
+        // A probe may outlast the removal of its resource, and must not bring the record back.
+        let exists = self.daemon.resources().named(&self.resource.name).is_some();
+        let stored = match exists && (is_doubtful || owners != before) {
             true => file.write(&owners),
             false => Ok(()),
         };
@@ -280,6 +284,7 @@ pub(crate) fn unreplicated_places(definition: &str) -> Vec<String> {
 
 /// Deletes the record of a removed resource, so that it does not apply to a new resource of the same name.
 pub(crate) fn forget(daemon: &Daemon, resource: &str) {
+    let _alone = CHANGING.lock();
     file(daemon, resource).remove().ok();
 }
 
@@ -340,5 +345,32 @@ mod tests {
         std::fs::write(file(&daemon, &resource.name).path(), "{").unwrap();
         start().unwrap_err();
         storage.check_hook("web", &[]).unwrap();
+    }
+
+    #[test]
+    fn a_probe_that_outlasts_its_resource_leaves_no_record() {
+        let (host, _peer) = pair();
+        let daemon = host.daemon();
+        let resource = daemon.resources().all()[0].clone();
+        let storage = OwnStorage {
+            daemon: &daemon,
+            resource: &resource,
+        };
+        let probe_leaves_record = || {
+            let mut guest = Guest {
+                defined: Footprint::of(DEFINITION).unwrap(),
+                ..Guest::default()
+            };
+            let host = Host::default();
+            storage.note_probe(&mut guest, &host, None).unwrap();
+            file(&daemon, &resource.name).path().exists()
+        };
+        storage.note_received(DEFINITION, None).unwrap();
+        assert!(probe_leaves_record());
+        daemon.resources().put(Vec::new());
+        forget(&daemon, &resource.name);
+        assert!(!probe_leaves_record());
+        storage.note_received(DEFINITION, None).unwrap();
+        assert!(!probe_leaves_record());
     }
 }

@@ -70,7 +70,8 @@ pub(crate) fn remove_part(
     }
     // Delete the resource's records in the state directory. Validate the name first: it comes from the client, and
     // becomes part of paths.
-    if step == RemoveStep::Forget && name_fault(name).is_none() {
+    let forgets = step == RemoveStep::Forget && name_fault(name).is_none();
+    if forgets {
         // A guest's state includes the secrets of its TPM.
         GuestState::discard_copies(daemon, name);
         former_paths::forget(daemon, name);
@@ -84,9 +85,12 @@ pub(crate) fn remove_part(
     tasks::forget(daemon, name);
     let resource = name.to_owned();
     let answered = worker::run(daemon, &Job::Remove { resource, step }, answers);
-    // Forget its tasks again: until the worker removed the configuration, a synchronization with the peer could
-    // restore their records and locks.
+    // Until the worker removed the configuration, a synchronization with the peer could restore the records and locks
+    // of its tasks, and a probe the record of its guest's storage.
     tasks::forget(daemon, name);
+    if forgets {
+        own_storage::forget(daemon, name);
+    }
     answered
 }
 
