@@ -59,8 +59,10 @@ const BLACK_HOLE: &str =
 
 const FIRMWARE: &str = "/usr/share/seabios";
 
-/// Moves the arbitrator's state to a device that can be slowed down.
+/// Moves the arbitrator's state to a device that can be slowed down. Without the record of its origin, the moved store
+/// is not taken for one from a backup.
 const VOTER_DISK: &str = "systemctl stop twinblk-arbitrator
+    rm /var/lib/twinblk/voter-store.origin
     modprobe dm-delay
     dmsetup create voter --table \"0 131072 delay $disk 0 0\"
     mke2fs -q -t ext4 -d /var/lib/twinblk /dev/mapper/voter
@@ -71,6 +73,7 @@ const VOTER_DISK: &str = "systemctl stop twinblk-arbitrator
     systemctl start twinblk-arbitrator";
 
 const VOTER_HOME: &str = "systemctl stop twinblk-arbitrator
+    rm /var/lib/twinblk/voter-store.origin
     cp -a /var/lib/twinblk /var/lib/voter
     umount /var/lib/twinblk; dmsetup remove --retry voter
     rm -r /var/lib/twinblk; mv /var/lib/voter /var/lib/twinblk; sync
