@@ -5,10 +5,12 @@ boot=/var/lib/libvirt/boot
 release=$(ls /lib/modules)
 root=$(mktemp -d)
 cd "$root"
-mkdir bin data dev modules proc run sys
+mkdir bin data dev modules proc run sbin sys
 install ~/init init
 cp "$(command -v busybox)" /usr/sbin/qemu-ga bin/
 ldd bin/qemu-ga | grep -o '/[^ ]*' | xargs cp --parents -t .
+# The agent of Debian 12 sets no clock without this program.
+ln -s ../bin/busybox sbin/hwclock
 
 # The names give the order in which the modules are loaded.
 modprobe --set-version "$release" --all --show-depends virtio_pci virtio_blk virtio_console virtio_net button evdev |
