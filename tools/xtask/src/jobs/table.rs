@@ -87,11 +87,11 @@ pub(super) const JOBS: &[Job] = &[
     job("build-released",  "", "", 20, Main, Build(|| released::programs().map(|_| true))),
 
     // Searches by seeds, or of all cases, whose judge is a model.
-    job("meet",                 "soak simulation", "",      10, Main, Command("meet --report {report}")),
-    job("fuzz",                 "soak simulation", "",      20, Main, Command("fuzz --report {report}")),
-    job("verbs",                "soak simulation", "verbs", 80, Main, Command("verbs --rounds 2000 --keep-going --seed {tree}")),
-    job("verbs-exclusion",      "soak simulation", "verbs",  3, Main, Command("verbs --plant exclusion --seed {tree}")),
-    job("verbs-reconciliation", "soak simulation", "verbs",  3, Main, Command("verbs --plant reconciliation --seed {tree}")),
+    job("meet",                 "soak simulation", "",       10, Main, Command("meet --report {report}")),
+    job("fuzz",                 "soak simulation", "",       20, Main, Command("fuzz --report {report}")),
+    job("verbs",                "soak simulation", "verbs", 150, Main, Command("verbs --rounds 2000 --keep-going --seed {tree}")),
+    job("verbs-exclusion",      "soak simulation", "verbs",   3, Main, Command("verbs --plant exclusion --seed {tree}")),
+    job("verbs-reconciliation", "soak simulation", "verbs",   3, Main, Command("verbs --plant reconciliation --seed {tree}")),
 
     // The real programs on this machine. The failover trials mostly wait for timeouts.
     job("failover-fast",       "soak clusters", "packages trials",     20, Beside, Command("failover --trials 100 --profile fast --seed {tree}")),
