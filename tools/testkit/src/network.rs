@@ -129,7 +129,7 @@ pub struct Network {
     hosts: Vec<File>,
     /// Each with its sender and its receiver.
     losses: Vec<(Loss, usize, usize)>,
-    /// The cables that are slow, each with the host at its end.
+    /// The cables that are slow, each with the host at its end, and once for each of its faults.
     slow: Vec<(Net, usize)>,
 }
 

@@ -79,7 +79,11 @@ impl Injector {
                         .push(cluster.change_network(|network| network.congest(net, node))?);
                 }
             }
-            (Part::Ports(..), Fault::Slow) => cluster.mend_network()?,
+            (Part::Ports(..), Fault::Slow) => {
+                for congestion in self.congestion.drain(..) {
+                    cluster.change_network(|network| network.relieve(congestion))?;
+                }
+            }
             (Part::Ports(net, nodes), Fault::Lossy) => {
                 let links =
                     all_links().filter(|(from, to)| nodes.contains(from) || nodes.contains(to));

@@ -45,15 +45,53 @@ impl Network {
     /// Ends all that [`Self::lose`] and [`Self::slow_down`] have begun.
     pub fn mend(&mut self) -> io::Result<()> {
         nft("flush chain bridge chaos chosen\n")?;
-        let slow = self.slow.drain(..);
-        let orders = slow.map(|(net, to)| format!("qdisc delete dev {}{to} root\n", net.name()));
-        match orders.collect::<String>().as_str() {
-            "" => Ok(()),
-            orders => tc(orders),
+        let slow = self.slow.clone();
+        slow.into_iter().try_for_each(|cable| self.speed_up(cable))
+    }
+
+    /// Ends one of the faults that make this cable slow, and lifts the limit with the last one.
+    pub(super) fn speed_up(&mut self, cable: (Net, usize)) -> io::Result<()> {
+        let Some(at) = self.slow.iter().position(|it| *it == cable) else {
+            return Ok(());
+        };
+        let (net, to) = self.slow.swap_remove(at);
+        if self.slow.contains(&cable) {
+            return Ok(());
         }
+        tc(&format!("qdisc delete dev {}{to} root\n", net.name()))
     }
 }
 
 pub(super) fn tc(orders: &str) -> io::Result<()> {
     run(tethered("tc").args(["-batch", "-"]), orders).map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::network::{in_thread, obstacle};
+
+    #[test]
+    fn a_cable_is_slow_until_the_last_of_its_faults_ends() {
+        if obstacle().is_some_and(|why| !test_common::skip(&why)) {
+            return;
+        }
+        let is_slow = || {
+            let shown = run(tethered("tc").args(["qdisc", "show", "dev", "lan0"]), "");
+            shown.unwrap().contains("tbf")
+        };
+        in_thread(|| {
+            let mut network = Network::enter().unwrap();
+            let [first, second] = [(); 2].map(|()| network.congest(Net::Lan, 0).unwrap());
+            network.relieve(first).unwrap();
+            assert!(is_slow());
+            network.relieve(second).unwrap();
+            assert!(!is_slow());
+
+            network.congest(Net::Lan, 0).unwrap();
+            network.slow_down(0, 100).unwrap();
+            network.mend().unwrap();
+            assert!(!is_slow());
+        });
+    }
 }

@@ -50,7 +50,7 @@ impl Network {
         Ok(shown.contains("LOWER_UP"))
     }
 
-    /// Limits the port of a host to 1 Mbit/s with a long queue, until [`Self::mend`].
+    /// Limits the port of a host to 1 Mbit/s with a long queue, until [`Self::relieve`] or [`Self::mend`].
     pub fn congest(&mut self, net: Net, node: usize) -> io::Result<Congestion> {
         let name = net.name();
         tc(&format!(
@@ -61,5 +61,10 @@ impl Network {
         socket.set_nonblocking(true)?;
         setsockopt(&socket, sockopt::SndBuf, &SEND_BUFFER_LEN)?;
         Ok(Congestion { socket, net, node })
+    }
+
+    /// Ends one congestion. Its port stays slow while another one lasts there.
+    pub fn relieve(&mut self, congestion: Congestion) -> io::Result<()> {
+        self.speed_up((congestion.net, congestion.node))
     }
 }
