@@ -43,6 +43,10 @@ pub(super) trait Backend: Send {
     /// Creates the guest, paused, with its saved memory if it has any.
     fn create(&self) -> Result<(), Fault>;
     fn resume(&self) -> Result<(), Fault>;
+    /// Whether a guest that [`Self::status`] has called paused has in fact panicked.
+    fn has_panicked(&self) -> Result<bool, Fault> {
+        Ok(false)
+    }
     /// Wakes a guest that has suspended itself to RAM.
     fn wake(&self) -> Result<(), Fault> {
         self.resume()

@@ -193,6 +193,8 @@ impl Driver {
             GuestAction::Resume if self.condition == Some(Condition::Suspended) => {
                 self.hypervisor.wake()
             }
+            // It would count as running from then on, although its kernel is dead.
+            GuestAction::Resume if !self.is_starting() && self.hypervisor.has_panicked()? => Ok(()),
             GuestAction::Resume => self.hypervisor.resume(),
             GuestAction::Shutdown => {
                 self.stopped.note();
@@ -206,6 +208,11 @@ impl Driver {
                 unreachable!("signals are not sent by the driver")
             }
         }
+    }
+
+    /// Whether the guest had not run yet at the last probe.
+    fn is_starting(&self) -> bool {
+        matches!(self.status, Some(Ok(it)) if it.state == DomainState::Paused(PauseReason::Starting))
     }
 
     /// Why the guest must not be started from the volume, if it has newer data on the other host.

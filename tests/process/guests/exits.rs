@@ -15,6 +15,16 @@ use crate::support::webhook::{Webhook, write_chat_file};
 
 const STAYS_OFF: &str = "W0340";
 
+/// While the file `early` exists, this `virsh` shows a panic as libvirt does at first: as a pause without a reason. A
+/// disk still reports an earlier error.
+const VIRSH: &str = r#"#!/bin/bash
+PATH=${PATH#*:}
+[ -e "$(dirname "$0")/early" ] || exec virsh "$@"
+[ "$4" = domblkerror ] && exec echo "vda: unspecified error"
+set -o pipefail
+virsh "$@" | sed -u '/state.state=6/ { s/6/3/; n; s/=1/=0/ }'
+"#;
+
 /// Two hosts that post to `webhook`, and whose mail is appended to the file `mails`. The guest runs on kvm-a.
 fn notifying_hosts(webhook: &Webhook) -> Option<(Cluster, Guest)> {
     if !have(&["libvirtd", "virsh", "qemu-system-x86_64", "unshare", "curl"]) || !am_root() {
@@ -25,6 +35,7 @@ fn notifying_hosts(webhook: &Webhook) -> Option<(Cluster, Guest)> {
     fs::create_dir_all(&bin).unwrap();
     let script = format!("#!/bin/sh\ncat >> '{}'\n", mails.display());
     write_with_mode(&bin.join("sendmail"), &script, 0o755);
+    write_with_mode(&bin.join("virsh"), VIRSH, 0o755);
     let path = format!("{}:{}", bin.display(), std::env::var("PATH").unwrap());
     cluster.environment.push(("PATH", path));
     let libvirts = libvirts_of(&mut cluster);
@@ -66,6 +77,23 @@ fn wait_mail(hosts: &Cluster, words: &str) {
     wait_until(&format!("a mail says: {words}"), 3 * LIMIT, || {
         fs::read_to_string(hosts.dir.join("mails")).is_ok_and(|it| it.contains(words))
     });
+}
+
+#[test]
+fn a_panic_that_looks_like_a_disk_error_is_not_resumed() {
+    let webhook = Webhook::serve("127.0.0.1", |_, _| 200);
+    let Some((hosts, guest)) = notifying_hosts(&webhook) else {
+        return;
+    };
+    guest.wait_record("boots", |it| it.boots == 1).unwrap();
+    hosts.wait_guest(A, "running");
+    let early = hosts.dir.join("bin/early");
+    fs::write(&early, "").unwrap();
+    guest.press(hosts.libvirt(A), Key::Panic).unwrap();
+    hosts.wait_problem(A, "W0145", "paused-io");
+    assert_eq!(guest.state(hosts.libvirt(A)).unwrap(), "crashed (panicked)");
+    fs::remove_file(early).unwrap();
+    hosts.wait_problem(A, STAYS_OFF, "web panicked");
 }
 
 #[test]

@@ -62,6 +62,17 @@ impl Backend for Virsh {
         Ok(())
     }
 
+    fn has_panicked(&self) -> Result<bool, Fault> {
+        Ok(match self.domain.recorded_status()?.condition {
+            Condition::Crashed => true,
+            // libvirt shows a panic as a pause without a reason at first.
+            Condition::IoError => {
+                self.domain.command("query-status")?["status"] == "guest-panicked"
+            }
+            _ => false,
+        })
+    }
+
     fn wake(&self) -> Result<(), Fault> {
         Ok(self.domain.wake()?)
     }
