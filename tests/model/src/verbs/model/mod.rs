@@ -277,9 +277,17 @@ impl World {
 /// The worlds that may follow from any of `worlds` by one or two concurrent actions.
 pub(crate) fn successors(worlds: &[World], outcomes: &[Outcome]) -> Vec<World> {
     let step = |before: Vec<World>, outcome: &Outcome| {
-        let changed = before
-            .iter()
-            .filter_map(|it| it.after(&outcome.action, outcome.succeeded));
+        // In a damaged directory, an incremental backup may still be as good as a full one, and displace an older one.
+        let mut at_best = outcome.action.clone();
+        if let Verb::Backup { full, .. } = &mut at_best.verb {
+            *full = true;
+        }
+        let changed = before.iter().flat_map(|world| {
+            let [plain, best] =
+                [&outcome.action, &at_best].map(|it| world.after(it, outcome.succeeded));
+            let best = best.filter(|it| Some(it) != plain.as_ref());
+            plain.into_iter().chain(best)
+        });
         let unchanged = before.iter().filter(|_| !outcome.succeeded).cloned();
         unchanged.chain(changed).collect()
     };

@@ -106,30 +106,43 @@ fn a_snapshot_and_the_removal_of_its_resource_cannot_both_succeed() {
     );
 }
 
+/// A directory in which these backups of [`written`] verify.
+fn good_backups(numbers: &[u64]) -> Observation {
+    let good = numbers
+        .iter()
+        .map(|&it| (it, [(0, Image(vec![1, 1]))].into()))
+        .collect();
+    let is_damaged = false;
+    Observation {
+        directories: [("r".into(), SeenBackups { good, is_damaged })].into(),
+        ..Observation::default()
+    }
+}
+
+fn backup(keep: Option<usize>) -> Verb {
+    Verb::Backup { full: false, keep }
+}
+
+#[test]
+fn a_backup_after_a_damage_displaces_an_older_one_only_if_it_is_good() {
+    let mut world = after(written(), [backup(None), backup(None)]);
+    let directory = world.directories.get_mut("r").unwrap();
+    (directory.backups.iter_mut().zip(1..)).for_each(|(it, number)| it.number = Some(number));
+    directory.note_damage(&[2]);
+    let worlds = successors(&[world], &[outcome(backup(Some(1)), true)]);
+    let worlds = Vec::from_iter(worlds.into_iter().map(|it| after(it, [Verb::Remove])));
+    let accepts = |good| {
+        worlds
+            .iter()
+            .any(|it| it.confirmed(&good_backups(good)).is_ok())
+    };
+    let accepted = [&[2, 3][..], &[3], &[2], &[1], &[]].map(accepts);
+    assert_eq!(accepted, [true, true, true, false, false]);
+}
+
 #[test]
 fn a_prune_must_keep_the_last_good_backup() {
-    let seen = |numbers: &[u64]| {
-        let good = numbers
-            .iter()
-            .map(|&it| (it, [(0, Image(vec![1, 1]))].into()))
-            .collect();
-        let directories = [(
-            "r".into(),
-            SeenBackups {
-                good,
-                is_damaged: false,
-            },
-        )]
-        .into();
-        Observation {
-            directories,
-            ..Observation::default()
-        }
-    };
-    let backup = || Verb::Backup {
-        full: false,
-        keep: None,
-    };
+    let (seen, backup) = (good_backups, || backup(None));
     let world = after(written(), [backup(), backup(), backup(), Verb::Remove]);
     assert!(world.confirmed(&seen(&[1, 2])).is_err());
     let mut world = world.confirmed(&seen(&[1, 2, 3])).unwrap();
