@@ -97,6 +97,15 @@ pub(crate) fn note_agreed(file: &mut FileState, text: Option<&str>) {
     }
 }
 
+/// Forgets what a comparison has made obsolete. The other node has the version `there`. If that is one of ours, the
+/// earlier ones are settled, too: should it return to one of them, that is a new edit.
+pub(crate) fn note_comparison(file: &mut FileState, direction: Direction, there: Option<&str>) {
+    let is_behind = direction == Direction::Send && file.bases.contains(&digest(there));
+    if direction == Direction::Same || is_behind {
+        note_agreed(file, there);
+    }
+}
+
 /// The durable history of all files. It holds only digests: each [`FileState::text`] in it is `None`.
 pub(crate) struct FileLedger {
     state_dir: PathBuf,
@@ -225,6 +234,30 @@ mod tests {
             let found = (decide(a, b), decide(b, a));
             assert_eq!(found, (wanted, mirrored), "{ours} | {theirs}");
         }
+    }
+
+    fn history(texts: &[Option<&str>]) -> FileState {
+        let mut file = FileState::default();
+        texts.iter().for_each(|it| note_version(&mut file, *it));
+        file
+    }
+
+    /// A resource is removed and created again, here first. The other node then edits it into what it was before.
+    #[test]
+    fn a_return_to_a_version_that_both_have_left_is_no_conflict() {
+        let [old, new] = [Some("old"), Some("new")];
+        let mut ours = history(&[old, None, new]);
+        note_comparison(&mut ours, Send, None);
+        let theirs = history(&[new, old]);
+        let found = decide((&digest(new), &ours.bases), (&digest(old), &theirs.bases));
+        assert_eq!(found, Take);
+    }
+
+    #[test]
+    fn a_node_that_never_had_a_file_settles_none_of_its_versions() {
+        let mut file = history(&[Some("x"), Some("y")]);
+        note_comparison(&mut file, Send, None);
+        assert_eq!(file, history(&[Some("x"), Some("y")]));
     }
 
     #[test]

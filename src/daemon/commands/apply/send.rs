@@ -19,7 +19,7 @@ use crate::commands::node::adjust::{Adjuster, adjust};
 use crate::commands::{Outcome, done};
 use crate::peer::relay::PeerClient;
 use crate::state::daemon::Daemon;
-use crate::state::file_ledger::{Direction, FileStates, digest, note_agreed};
+use crate::state::file_ledger::{Direction, FileStates, digest, note_comparison};
 use twinblk_host::rpc::{self, RpcError};
 use twinblk_net::request::Asker;
 
@@ -347,11 +347,10 @@ fn reconcile_ledger(
             };
             // Differing edits count as a conflict only once a node has applied one: the operator may still be editing.
             let was_applied = file.offer.is_some() || there.offer.is_some() || shown.contains(name);
-            match direction {
-                Direction::Same => note_agreed(file, there.text.as_deref()),
-                Direction::Conflict if was_applied => conflicts.push(name.clone()),
-                _ => {}
+            if direction == Direction::Conflict && was_applied {
+                conflicts.push(name.clone());
             }
+            note_comparison(file, direction, there.text.as_deref());
             // Withdraw the offer once nothing is left to send, or if the arbitrator has its own version of the file.
             let keeps_its_own = direction == Direction::Conflict && !other.is_data();
             if has_adjusted && direction != Direction::Send || keeps_its_own {
