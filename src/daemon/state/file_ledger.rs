@@ -97,8 +97,8 @@ pub(crate) fn note_agreed(file: &mut FileState, text: Option<&str>) {
     }
 }
 
-/// Forgets what a comparison has made obsolete. The other node has the version `there`. If that is one of ours, the
-/// earlier ones are settled, too: should it return to one of them, that is a new edit.
+/// Forgets the versions before `there`, the other node's version, if this node has it or has had it. Both nodes have
+/// left those behind, so a later return to one of them is a new edit.
 pub(crate) fn note_comparison(file: &mut FileState, direction: Direction, there: Option<&str>) {
     let is_behind = direction == Direction::Send && file.bases.contains(&digest(there));
     if direction == Direction::Same || is_behind {

@@ -193,7 +193,7 @@ impl Driver {
             GuestAction::Resume if self.condition == Some(Condition::Suspended) => {
                 self.hypervisor.wake()
             }
-            // It would count as running from then on, although its kernel is dead.
+            // libvirt would resume a guest that has panicked, too, and then call it running.
             GuestAction::Resume if !self.is_starting() && self.hypervisor.has_panicked()? => Ok(()),
             GuestAction::Resume => self.hypervisor.resume(),
             GuestAction::Shutdown => {
@@ -210,7 +210,7 @@ impl Driver {
         }
     }
 
-    /// Whether the guest had not run yet at the last probe.
+    /// Whether the guest was still paused for its start at the last probe. It cannot have panicked then.
     fn is_starting(&self) -> bool {
         matches!(self.status, Some(Ok(it)) if it.state == DomainState::Paused(PauseReason::Starting))
     }
